@@ -14,6 +14,8 @@ acceptLoss: false
 allowEviction: false
 # Lets the cluster grow beyond one shard although recent requests would then get CROSSSLOT. Set it for one upgrade only.
 allowCrossslot: false
+# Lets a shard get a replica that is too small for its primary, as when one upgrade adds pods and lowers their memory. Set it for one upgrade only.
+allowSmallReplica: false
 
 auth:
   # false: the default user needs no password. A change restarts the nodes.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use larder_cluster::layout::{Address, Node, Work};
+use larder_cluster::layout::{Address, Memory, Node, Work};
 use larder_cluster::replication::SyncState;
 
 /// The field that a node has only while a key group with `evict` widens its volatile policy.
@@ -224,6 +224,7 @@ impl Info {
             Some(self.text(name)).filter(|it| !matches!(*it, "" | "none")).map(str::to_owned)
         };
         node.zone = self.zone();
+        node.memory = self.memory();
         node.is_full = self.is_full();
         node.unevictable = self.mostly_unevictable();
         node.write_refusal = self.write_refusal();
@@ -315,6 +316,24 @@ impl Info {
     #[must_use]
     pub fn memory_limit(&self) -> Option<u64> {
         self.number("maxmemory").filter(|limit| *limit != 0)
+    }
+
+    /// The memory of the node's machine. Nodes before 0.6 do not report the lower limit of their container.
+    pub(crate) fn machine_memory(&self) -> Option<u64> {
+        let bytes = self.number("usable_system_memory").or(self.number("total_system_memory"));
+        bytes.filter(|bytes| *bytes > 0)
+    }
+
+    /// The node's size, and how much it holds.
+    #[must_use]
+    pub fn memory(&self) -> Memory {
+        Memory {
+            limit: self.memory_limit(),
+            machine: self.machine_memory(),
+            disk: self.storage().map_or(0, |tier| tier.limit_bytes),
+            used: self.counted_memory(),
+            cold: self.cold_bytes(),
+        }
     }
 
     /// The memory that counts against `maxmemory`.

@@ -96,6 +96,13 @@ struct Moves {
 }
 
 #[derive(Args)]
+struct Sizes {
+    /// Accept a new replica that is too small for its primary's maxmemory
+    #[arg(long)]
+    allow_small_replica: bool,
+}
+
+#[derive(Args)]
 struct Create {
     /// The nodes, as HOST:PORT
     #[arg(required = true, value_name = "ADDRESS")]
@@ -109,6 +116,8 @@ struct Create {
     /// Lose no acknowledged write in a failover; shards then get replicas by default
     #[arg(long)]
     no_loss: bool,
+    #[command(flatten)]
+    sizes: Sizes,
     #[command(flatten)]
     conduct: Conduct,
 }
@@ -136,6 +145,8 @@ struct Add {
     #[arg(long)]
     allow_crossslot: bool,
     #[command(flatten)]
+    sizes: Sizes,
+    #[command(flatten)]
     moves: Moves,
 }
 
@@ -150,6 +161,8 @@ struct Remove {
     #[arg(long, value_name = "N")]
     shards: Option<u16>,
     #[command(flatten)]
+    sizes: Sizes,
+    #[command(flatten)]
     moves: Moves,
 }
 
@@ -160,6 +173,8 @@ struct Rebalance {
     /// Accept a second shard although it would refuse requests that the nodes have seen
     #[arg(long)]
     allow_crossslot: bool,
+    #[command(flatten)]
+    sizes: Sizes,
     #[command(flatten)]
     moves: Moves,
 }
@@ -232,11 +247,12 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             access.and_then(|access| add.run(pool_for_new_nodes(access, &arguments.login)?))
         }
         Action::Remove(remove) => access.and_then(|access| remove.run(access)),
-        Action::Rebalance(Rebalance { target, moves, allow_crossslot }) => {
+        Action::Rebalance(Rebalance { target, sizes, moves, allow_crossslot }) => {
             access.and_then(|access| {
                 target.conduct.run(access, &target.address, |session| {
                     session.options.key_by_key = moves.key_by_key;
                     session.options.allows_cross_slot = *allow_crossslot;
+                    session.options.allows_small_replica = sizes.allow_small_replica;
                     operation::rebalance(session)
                 })
             })
@@ -295,6 +311,7 @@ impl Create {
     fn run(&self, access: Access) -> Result<(), String> {
         let seed = self.addresses.first().ok_or("Name at least one node.")?;
         self.conduct.run(access, seed, |session| {
+            session.options.allows_small_replica = self.sizes.allow_small_replica;
             let replicas = self.replicas.map(usize::from);
             let (allows_risk, no_loss) = (self.allow_risk, self.no_loss);
             operation::create(
@@ -315,6 +332,7 @@ impl Add {
         let login = NodeLogin { user: self.node_user.clone(), password };
         self.target.conduct.run_with(pool, &self.target.address, |session| {
             session.options.key_by_key = self.moves.key_by_key;
+            session.options.allows_small_replica = self.sizes.allow_small_replica;
             session.options.allows_cross_slot = self.allow_crossslot;
             operation::add(session, &self.new, &AddOptions { replicas, replica_of, login })
         })
@@ -325,6 +343,7 @@ impl Remove {
     fn run(&self, access: Access) -> Result<(), String> {
         self.target.conduct.run(access, &self.target.address, |session| {
             session.options.key_by_key = self.moves.key_by_key;
+            session.options.allows_small_replica = self.sizes.allow_small_replica;
             operation::remove(session, &self.old, self.shards.map(usize::from))
         })
     }

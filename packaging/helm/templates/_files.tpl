@@ -98,6 +98,9 @@ allowEviction: true
 {{- if .Values.allowCrossslot }}
 allowCrossslot: true
 {{- end }}
+{{- if .Values.allowSmallReplica }}
+allowSmallReplica: true
+{{- end }}
 {{- /* Without a look-up, only the running nodes can tell that the release began with the former default. */}}
 {{- if not (or (include "larder.seesCluster" .) (regexMatch `(?im)^\s*maxmemory-policy\s` .Values.nodes.config)) }}
 keepOptions: {maxmemory-policy: allkeys-lru}

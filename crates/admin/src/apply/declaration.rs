@@ -35,6 +35,8 @@ pub struct Declaration {
     pub allows_eviction: bool,
     /// Accept a second shard although it would refuse requests that the nodes have seen.
     pub allows_cross_slot: bool,
+    /// Accepts a new replica that is too small for its primary.
+    pub allows_small_replica: bool,
     /// Replaces the outdated pods of the StatefulSet.
     pub restarts_pods: bool,
     /// Values that count as declared where a node runs with them, so that a cluster keeps a former default of its files.
@@ -65,6 +67,8 @@ struct File {
     allow_eviction: bool,
     #[serde(default)]
     allow_crossslot: bool,
+    #[serde(default)]
+    allow_small_replica: bool,
     #[serde(default)]
     keep_options: BTreeMap<String, Value>,
     options: Option<BTreeMap<String, Value>>,
@@ -106,6 +110,7 @@ impl Declaration {
             accepts_loss: false,
             allows_eviction: false,
             allows_cross_slot: false,
+            allows_small_replica: false,
             restarts_pods: false,
             keep_options: BTreeMap::new(),
             no_loss: None,
@@ -215,6 +220,7 @@ impl File {
             accepts_loss: self.accept_loss,
             allows_eviction: self.allow_eviction,
             allows_cross_slot: self.allow_crossslot,
+            allows_small_replica: self.allow_small_replica,
             keep_options: self.keep_options.into_iter().map(option).collect::<Result<_, _>>()?,
             no_loss: self.no_loss,
             options: self.options.map(|all| all.into_iter().map(option).collect()).transpose()?,

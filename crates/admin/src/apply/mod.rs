@@ -253,11 +253,13 @@ impl Applier {
             accepts_loss: declaration.accepts_loss,
             allows_eviction: declaration.allows_eviction,
             data_bytes_max: start.rollout.as_ref().and_then(|it| it.data_bytes_max),
+            has_one_size: declaration.stateful_set.is_some(),
             changes: &changes,
             // After its first step, a run waits for its own changes to settle.
             is_watching: self.is_watching && !session.has_begun(),
         };
         session.options.allows_cross_slot = declaration.allows_cross_slot;
+        session.options.allows_small_replica = declaration.allows_small_replica;
         reshape(session, &wish)
     }
 }

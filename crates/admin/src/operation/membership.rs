@@ -11,7 +11,7 @@ use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
 use super::settings::joining::{self, NodeLogin};
 use super::settings::secret;
-use super::{conditions, first_split, keepers, steps, weighing};
+use super::{conditions, first_split, keepers, small_replicas, steps, weighing};
 use crate::Cause;
 use crate::info::Info;
 use crate::plan::{self, Draft, Step};
@@ -167,6 +167,7 @@ pub fn add(
     }
     draft.layout.nodes.iter_mut().filter(|node| new.contains(&node.id)).for_each(assume_up);
     let joining = joining::prepare(session, &new)?;
+    small_replicas::assume_limits(session, &mut draft.layout, &[])?;
     if let Some(name) = &options.replica_of {
         let member = session.find(name)?;
         let primary = session.primary_of(member)?;

@@ -28,6 +28,7 @@ mod session;
 mod settings;
 mod shutdown;
 mod slot_moves;
+mod small_replicas;
 mod steps;
 mod weighing;
 

@@ -12,8 +12,8 @@ use super::session::{Outcome, Plan, Session, Task};
 use super::settings::joining::{self, NodeLogin};
 use super::settings::{Change, declared};
 use super::{
-    conditions, first_split, keepers, lost_shards, membership, protection, resizing, room, steps,
-    weighing,
+    conditions, first_split, keepers, lost_shards, membership, protection, resizing, room,
+    small_replicas, steps, weighing,
 };
 use crate::info::Info;
 use crate::plan::{self, Draft, Shape, Step};
@@ -34,6 +34,8 @@ pub struct Wish<'a> {
     pub allows_eviction: bool,
     /// The memory for data in the containers that the nodes have, or are about to get.
     pub data_bytes_max: Option<u64>,
+    /// The nodes are the pods of one StatefulSet, whose sizes differ only during a rollout.
+    pub has_one_size: bool,
     pub changes: &'a [Change],
     /// Another pass will follow, so this one reports what it would otherwise wait for.
     pub is_watching: bool,
@@ -104,6 +106,7 @@ pub fn reshape(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failur
         steps::begin(session)?
     };
     draft.is_resizing |= resizing::is_unknown(session.survey());
+    draft.regroups = !wish.has_one_size;
     let plan = plan_all(session, wish, &mut draft, &ids, &new)?;
     steps::execute_resize(session, &plan, draft.has_moves())
 }
@@ -205,6 +208,7 @@ fn has_shape(survey: &Survey, wish: &Wish<'_>, ids: &[NodeId]) -> bool {
     let (layout, mut draft) = (&survey.layout, Draft::new(survey.layout.clone()));
     let is_marked = draft.is_resizing;
     draft.is_resizing = resizing::is_unknown(survey);
+    draft.regroups = !wish.has_one_size;
     plan::reshape(&mut draft, wish.shape, &undeclared(layout, ids)).is_ok()
         && !is_marked
         && draft.steps.is_empty()
@@ -257,6 +261,7 @@ fn plan_all(
     session.leaving.clone_from(&leaving);
     // New nodes may take their memory limit from the cluster's settings.
     let joining = joining::prepare(session, new)?;
+    small_replicas::assume_limits(session, &mut draft.layout, wish.changes)?;
     weighing::plan(session, draft, |draft| Ok(plan::reshape(draft, wish.shape, &leaving)?))?;
     draft.layout.nodes.iter_mut().for_each(membership::assume_up);
     let (has_keepers, no_loss) = modes(&before, wish);
@@ -269,8 +274,9 @@ fn plan_all(
     let mut plan = steps::plan_of(&before, draft);
     plan.warnings.extend(joining.warnings.into_iter().chain(settings.warnings));
     plan.warnings.extend(first_split::check(session, draft, wish.changes)?);
+    // No consent helps against this refusal, so it comes first.
+    check_smaller_replicas(session, draft)?;
     plan.warnings.extend(steps::check(session, draft)?);
-    plan.warnings.extend(check_smaller_replicas(session, draft)?);
 
     let assigned = draft.steps.iter().take_while(|it| matches!(it, Step::Assign { .. })).count();
     let mut rest = plan.tasks.split_off(assigned);
@@ -346,9 +352,8 @@ fn check_zones(session: &Session, wish: &Wish<'_>, draft: &Draft) -> Result<(), 
     })
 }
 
-/// A replica with a lower memory limit than its primary has to hold the shard's data once it takes over.
-fn check_smaller_replicas(session: &mut Session, draft: &Draft) -> Result<Vec<String>, Failure> {
-    let mut warnings = Vec::new();
+/// Refuses a replica with a lower memory limit than its primary if the keys that it may not evict would not fit once it takes over.
+fn check_smaller_replicas(session: &mut Session, draft: &Draft) -> Result<(), Failure> {
     for step in &draft.steps {
         let Step::Replicate { node, primary } = *step else { continue };
         let limit = |id| {
@@ -358,8 +363,9 @@ fn check_smaller_replicas(session: &mut Session, draft: &Draft) -> Result<Vec<St
         if limit(node) < limit(primary) {
             let slots =
                 draft.slots(draft.layout.node(node).and_then(Node::primary).unwrap_or(node));
-            warnings.extend(room::check_move(session, node, &slots, false, true)?);
+            // Its warning does not apply, because a replica evicts nothing.
+            room::check_move(session, node, &slots, false, true)?;
         }
     }
-    Ok(warnings)
+    Ok(())
 }

@@ -265,10 +265,7 @@ pub(super) fn assume_maxstorage(info: &mut Info, text: Option<&str>) {
 /// Nodes before 0.6 do not report the limit of their control group, so a percentage may stand for less there.
 pub(super) fn limit_in_bytes(text: &str, info: &Info) -> Option<u64> {
     match text.strip_suffix('%') {
-        Some(share) => {
-            let all = info.number("usable_system_memory").or(info.number("total_system_memory"))?;
-            (all / 100).checked_mul(share.parse().ok()?)
-        }
+        Some(share) => (info.machine_memory()? / 100).checked_mul(share.parse().ok()?),
         None => parse_memory(text.as_bytes()),
     }
 }

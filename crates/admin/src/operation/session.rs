@@ -48,6 +48,8 @@ pub struct Options {
     pub key_by_key: bool,
     /// Add a second shard even if it would refuse requests that the nodes have seen.
     pub allows_cross_slot: bool,
+    /// Give a shard a replica even if it is too small for its primary.
+    pub allows_small_replica: bool,
     /// Store changed users and options in the cluster's settings, or else in the nodes' configuration and ACL files.
     pub saves_files: bool,
 }

@@ -12,7 +12,7 @@ use larder_remote::Cause;
 
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
-use super::{conditions, dead_links, key_moves, resizing, room, slot_moves};
+use super::{conditions, dead_links, key_moves, resizing, room, slot_moves, small_replicas};
 use crate::info::Info;
 use crate::plan::{Draft, FailoverMode, Step, close_open_slots};
 use crate::survey::Survey;
@@ -104,6 +104,7 @@ pub(super) fn plan_of<'a>(before: &Layout, draft: &Draft) -> Plan<'a> {
         tasks: draft.steps.iter().map(|step| task(before, step.clone())).collect(),
         warnings: risks
             .map(|risk| format!("Afterwards: {}", risk.sentence(&draft.layout)))
+            .chain(small_replicas::warnings(before, draft))
             .collect(),
     }
 }
@@ -142,7 +143,7 @@ pub(super) fn execute_resize(
     outcome
 }
 
-/// Refuses a plan that would fill a node, or whose nodes could not log in to each other. Returns a warning for
+/// Refuses a plan that would fill a node, that adds a replica which is too small, or whose nodes could not log in to each other. Returns a warning for
 /// each node that will evict keys, and for slots that cannot move whole.
 pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<Vec<String>, Failure> {
     if let Some(reason) =
@@ -150,6 +151,7 @@ pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<Vec<String>,
     {
         return Err(Failure::new(reason).advise("Leave out --key-by-key."));
     }
+    small_replicas::require_consent(session, draft)?;
     let mut incoming: BTreeMap<NodeId, SlotSet> = BTreeMap::new();
     for step in &draft.steps {
         if let Step::Move { to, slots, .. } = step {

@@ -6,12 +6,15 @@
 //! | A shard evicts, and all have warm estimates | The pressure, as far as the predicted misses fall (`by_misses`) |
 //! | A shard evicts, and an estimate is about to come | Nothing, because the bytes of a shard that is refilling would mislead |
 //! | Any other | Bytes over capacity, and the load of busy nodes (`by_bytes`) |
+//!
+//! Every shard then gets its share of the empty slots (`empty_slots`).
 
 use larder_cluster::NodeId;
 
 use super::by_bytes::{self, BYTES, KEPT};
 use super::by_misses::Predictor;
 use super::draft::Draft;
+use super::empty_slots;
 use super::placement::{Sizes, place_replicas, spread_primaries};
 use super::shares::{Shard, Weigh, push_moves};
 use super::weights::{Estimate, Fullness, Weights};
@@ -37,10 +40,6 @@ fn highest(shards: &[Shard], weigh: Weigh) -> f64 {
     shards.iter().map(|shard| shard.level(weigh)).fold(0.0, f64::max)
 }
 
-fn without_slots(shards: &[Shard]) -> Vec<NodeId> {
-    shards.iter().filter(|shard| shard.pieces.is_empty()).map(|shard| shard.id).collect()
-}
-
 fn has(weights: &Weights, fullness: Fullness) -> bool {
     weights.sources.iter().any(|source| source.fullness == fullness)
 }
@@ -55,12 +54,13 @@ pub fn rebalance(draft: &mut Draft) -> Basis {
     let primaries = draft.layout.nodes.iter().filter(|node| node.is_primary());
     let working = primaries.filter(|node| !node.health.is_down() && !node.is_witness);
     let ids: Vec<NodeId> = working.map(|node| node.id).collect();
+    draft.regroups = true;
     place_replicas(draft, &ids, &[], &[], Sizes::Similar);
 
     let weights = std::rc::Rc::clone(&draft.weights);
     let mut shards = Shard::all(draft, &ids, &[]);
-    let mut opened = without_slots(&shards);
-    let is_opening = !opened.is_empty();
+    let present = shards.clone();
+    let is_opening = shards.iter().any(|shard| shard.pieces.is_empty());
     let is_warming = weights.sources.iter().any(|it| matches!(it.estimate, Estimate::Warming));
     let basis = if let Some(predictor) = predictor(&weights) {
         let before = predictor.hit_ratio(&shards);
@@ -80,8 +80,9 @@ pub fn rebalance(draft: &mut Draft) -> Basis {
         by_bytes::relieve_busy(&mut shards);
         Basis::Bytes
     };
-    opened.retain(|id| !without_slots(&shards).contains(id));
-    by_bytes::share_empty(&mut shards, &opened);
+    if basis != Basis::Warming {
+        empty_slots::share(&mut shards, &present);
+    }
     push_moves(draft, &shards);
     spread_primaries(draft);
     basis
@@ -125,7 +126,7 @@ pub(super) fn resize(
     if is_equal_good || even.iter().any(|shard| shard.pieces.is_empty()) {
         *draft = by_number;
     } else {
-        by_bytes::share_empty(&mut even, &without_slots(&present));
+        empty_slots::share(&mut even, &present);
         push_moves(draft, &even);
     }
 }

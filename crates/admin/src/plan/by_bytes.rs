@@ -1,7 +1,6 @@
 //! Evens out shards by what their slots hold and cost now. That is right while they have room. It must never do I/O.
 
 use larder_base::sort::CompactSort;
-use larder_cluster::NodeId;
 
 use super::shares::{FILL_MAX, Piece, Shard, Weigh};
 use super::weights::Fullness;
@@ -11,7 +10,6 @@ const WORTHWHILE: f64 = 0.02;
 pub(super) const BYTES: Weigh = |piece| piece.bytes;
 pub(super) const KEPT: Weigh = |piece| piece.kept;
 const LOAD: Weigh = |piece| piece.load;
-const SLOTS: Weigh = |_| 1.0;
 
 /// Brings the shards to the same level of bytes. A full shard takes nothing, because it would evict for it.
 pub(super) fn even_out(shards: &mut [Shard]) {
@@ -85,24 +83,6 @@ pub(super) fn drain(mut closing: Shard, shards: &mut [Shard]) {
             chosen = offered.into_iter().take(count).collect();
         }
         closing.give(taker, &chosen);
-    }
-}
-
-/// Gives the shards that were `opened` their share of the slots that hold nothing. A few large hash tags can balance today's bytes,
-/// but all ordinary keys would later go to the old shards.
-pub(super) fn share_empty(shards: &mut [Shard], opened: &[NodeId]) {
-    let capacity: f64 = shards.iter().map(|shard| shard.capacity).sum();
-    let slots: f64 = shards.iter().map(|shard| shard.weight(SLOTS)).sum();
-    let surplus = |shard: &Shard| shard.weight(SLOTS) - slots * shard.capacity / capacity;
-    let count = shards.len();
-    for pair in (0..count).flat_map(|giver| (0..count).map(move |taker| [giver, taker])) {
-        let Ok([giver, taker]) = shards.get_disjoint_mut(pair) else { continue };
-        if opened.contains(&taker.id) {
-            let empty: Vec<Piece> =
-                giver.pieces.iter().rev().copied().filter(Piece::is_empty).collect();
-            let chosen = taker.accept(&empty, SLOTS, surplus(giver).min(-surplus(taker)));
-            giver.give(taker, &chosen);
-        }
     }
 }
 

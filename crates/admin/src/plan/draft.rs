@@ -81,6 +81,8 @@ pub struct Draft {
     pub weights: Rc<Weights>,
     /// A change of the set of shards may have been interrupted, so unequal shares need not be intended.
     pub is_resizing: bool,
+    /// Working replicas may change shards if they are too small for their primaries.
+    pub regroups: bool,
 }
 
 impl Draft {
@@ -88,7 +90,7 @@ impl Draft {
     #[must_use]
     pub fn new(layout: Layout) -> Draft {
         let is_resizing = layout.nodes.iter().any(|node| node.is_resizing);
-        Draft { layout, steps: Vec::new(), weights: Rc::default(), is_resizing }
+        Draft { layout, steps: Vec::new(), weights: Rc::default(), is_resizing, regroups: false }
     }
 
     /// Whether a step moves slots.

@@ -5,6 +5,7 @@ mod balance;
 mod by_bytes;
 mod by_misses;
 mod draft;
+mod empty_slots;
 mod goal;
 mod placement;
 mod pressure;
@@ -12,6 +13,7 @@ mod repair;
 mod resize;
 mod shape;
 mod shares;
+mod sizes;
 #[cfg(test)]
 mod tests;
 mod weights;

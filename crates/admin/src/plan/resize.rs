@@ -8,6 +8,7 @@ use larder_cluster::{NodeId, SlotSet};
 use super::draft::{Draft, Step};
 use super::goal::{Goal, reach, stays};
 use super::placement::{choose_primaries, spread_primaries};
+use super::sizes::WantedSizes;
 
 /// With fewer shards, no majority is left when one primary fails.
 const SHARDS_FOR_FAILOVER: usize = 3;
@@ -91,7 +92,9 @@ pub(super) fn assign_shares(
             open.remove(at);
         }
     }
-    let mut chosen = choose_primaries(&draft.layout, &draft.owners(), &idle(draft), open.len());
+    let (layout, owners) = (&draft.layout, draft.owners());
+    let sizes = WantedSizes::of(layout, &owners, &[], replicas + 1);
+    let mut chosen = choose_primaries(layout, &owners, &idle(draft), open.len(), sizes);
     if chosen.len() < open.len() {
         return Err(Refusal::TooFewNodes { nodes: chosen.len(), replicas });
     }
@@ -130,7 +133,9 @@ pub fn add(draft: &mut Draft, new: &[NodeId], replicas: Option<usize>) {
         .partition(|id| !draft.slots(**id).is_empty() || layout.replicas_of(**id).next().is_some());
     let mut shards = draft.owners();
     shards.extend(begun.iter().filter(|id| draft.slots(**id).is_empty()));
-    let chosen = choose_primaries(layout, &shards, &spares, wanted.saturating_sub(begun.len()));
+    let (count, sizes) =
+        (wanted.saturating_sub(begun.len()), WantedSizes::of(layout, &shards, &[], size));
+    let chosen = choose_primaries(layout, &shards, &spares, count, sizes);
     spares.retain(|id| !chosen.contains(id));
     begun.extend(chosen);
 

@@ -8,6 +8,7 @@ use super::draft::{Draft, Step};
 use super::goal::{Goal, reach, stays};
 use super::placement::{Sizes, choose_primaries};
 use super::resize::{Refusal, assign_shares, closing_order, staying};
+use super::sizes::WantedSizes;
 
 /// The size of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +62,7 @@ pub fn reshape(draft: &mut Draft, shape: Shape, leaving: &[NodeId]) -> Result<()
         // A shard whose nodes all leave passes to a new replica, which spares it the move of its slots.
         if staying(&draft.layout, primary, leaving) == 0 {
             let has_no_replica = |node: &Node| staying(&draft.layout, node.id, leaving) == 1;
-            let node = recruit(&draft.layout, &owners, leaving, has_no_replica)?;
+            let node = recruit(&draft.layout, shape, &owners, leaving, has_no_replica)?;
             draft.push(Step::Replicate { node, primary });
         }
     }
@@ -70,7 +71,7 @@ pub fn reshape(draft: &mut Draft, shape: Shape, leaving: &[NodeId]) -> Result<()
     while shards.len() < shape.shards {
         // An interrupted run may have given replicas to a primary that has no slots yet.
         let progress = |node: &Node| (node.is_primary(), staying(&draft.layout, node.id, leaving));
-        let node = recruit(&draft.layout, &shards, leaving, progress)?;
+        let node = recruit(&draft.layout, shape, &shards, leaving, progress)?;
         if !draft.layout.node(node).is_some_and(Node::is_primary) {
             draft.push(Step::Detach(node));
         }
@@ -96,6 +97,7 @@ fn outside<'a>(layout: &'a Layout, shards: &[NodeId], leaving: &[NodeId]) -> Vec
 /// Chooses a future primary: a node outside the shards with the highest `rank`, or else a replica of the largest shard.
 fn recruit<R: Ord>(
     layout: &Layout,
+    shape: Shape,
     shards: &[NodeId],
     leaving: &[NodeId],
     rank: impl Fn(&Node) -> R,
@@ -107,5 +109,6 @@ fn recruit<R: Ord>(
         candidates.extend(layout.replicas_of(*largest).filter(|node| stays(node, leaving)));
     }
     let candidates: Vec<NodeId> = candidates.iter().map(|node| node.id).collect();
-    choose_primaries(layout, shards, &candidates, 1).pop().ok_or(Refusal::NothingLeft)
+    let sizes = WantedSizes::of(layout, shards, leaving, shape.replicas + 1);
+    choose_primaries(layout, shards, &candidates, 1, sizes).pop().ok_or(Refusal::NothingLeft)
 }

@@ -3,6 +3,7 @@
 mod bytes;
 mod misses;
 mod shapes;
+mod sizes;
 
 use larder_base::Slot;
 use larder_cluster::layout::{Address, Layout, Node, Verdict};

@@ -61,6 +61,9 @@ pub struct Arguments {
     /// Accept a second shard although it would refuse requests that the nodes have seen
     #[arg(long)]
     allow_crossslot: bool,
+    /// Accept a new replica that is too small for its primary's maxmemory
+    #[arg(long)]
+    allow_small_replica: bool,
     /// Replace the outdated pods of the file's statefulSet, one at a time
     #[arg(long, requires_all = ["watch", "file"])]
     restart_pods: bool,
@@ -122,6 +125,7 @@ impl Arguments {
         declaration.accepts_loss |= self.accept_loss;
         declaration.allows_eviction |= self.allow_eviction;
         declaration.allows_cross_slot |= self.allow_crossslot;
+        declaration.allows_small_replica |= self.allow_small_replica;
         declaration.restarts_pods = self.restart_pods;
         Ok(declaration)
     }

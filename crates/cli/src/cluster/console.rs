@@ -95,6 +95,7 @@ impl Conduct {
             timeout,
             key_by_key: false,
             allows_cross_slot: false,
+            allows_small_replica: false,
             saves_files: true,
         };
         (options, operator(self.yes))

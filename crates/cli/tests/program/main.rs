@@ -93,6 +93,7 @@ mod shards;
 mod shared_settings;
 mod sick_nodes;
 mod slot_failures;
+mod small_replicas;
 mod snapshot_memory;
 mod startup;
 mod status_page;

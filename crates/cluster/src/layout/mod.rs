@@ -6,6 +6,7 @@ mod differences;
 mod findings;
 mod load;
 mod losses;
+mod memory;
 mod region_links;
 #[cfg(test)]
 mod tests;
@@ -19,6 +20,7 @@ pub use findings::{Finding, Verdict};
 pub use larder_base::address::{Address, BadAddress};
 pub use load::{Crowd, HotSlot, Reads, Traffic};
 pub use losses::{Domain, Loss, Share};
+pub use memory::Memory;
 pub use region_links::RegionFault;
 pub use work::{Work, WorkKind};
 
@@ -64,6 +66,8 @@ pub struct Node {
     pub health: Health,
     /// False with `cluster-replica-no-failover yes`.
     pub may_fail_over: bool,
+    /// Its size, and how much it holds.
+    pub memory: Memory,
     /// It is at `maxmemory` and has nothing to evict, so it refuses writes.
     pub is_full: bool,
     /// The keys that it cannot evict, if they take most of its room for data.
@@ -276,6 +280,7 @@ impl Node {
             slots: SlotSet::new(),
             health: Health::Up,
             may_fail_over: true,
+            memory: Memory::default(),
             is_full: false,
             unevictable: None,
             write_refusal: None,

@@ -62,6 +62,7 @@ proptest! {
         let gap = totals.iter().max().unwrap() - totals.iter().min().unwrap();
         let heaviest = bytes.values().max().unwrap_or(&0) / MB + 2;
         prop_assert_eq!(totals.len(), 4);
+        prop_assert!(layout.owners().all(|node| node.slots.len() > 3600));
         prop_assert!(gap <= heaviest + totals.iter().sum::<u64>() / 4 / 24 || totals.iter().max().unwrap() * 40 <= totals.iter().sum::<u64>() * 11, "{:?}", totals);
     }
 }
@@ -92,6 +93,33 @@ fn a_new_shard_gets_half_of_the_empty_slots_beside_a_few_large_tags() {
     assert_eq!(megabytes(&grown, &measured), [40, 40]);
     assert_eq!(grown.owners().map(|it| it.slots.len()).collect::<Vec<_>>(), [8192, 8192]);
     assert_eq!(rebalanced(&grown, &measured).steps, []);
+}
+
+#[test]
+fn every_shard_keeps_or_regains_its_share_of_the_empty_slots() {
+    let counts = |layout: &Layout| layout.owners().map(|it| it.slots.len()).collect::<Vec<_>>();
+    let is_near = |layout: &Layout, shares: [usize; 3]| {
+        counts(layout).into_iter().zip(shares).all(|(count, share)| count.abs_diff(share) <= 3)
+    };
+    let tags =
+        |it: u16| if it % 400 == 0 && it < 8000 { 8 * MB / u64::from(it / 400 + 1) } else { 0 };
+    let start = created(&[0, 1, 2], 0);
+    for (capacities, shares) in [([40, 40, 40], [5461; 3]), ([40, 40, 80], [4096, 4096, 8192])] {
+        let measured = weights(&start, &capacities.map(|it| it * MB), tags);
+        let after = rebalanced(&start, &measured).layout;
+        assert!(is_near(&after, shares), "{:?}", counts(&after));
+        assert_eq!(rebalanced(&after, &measured).steps, []);
+    }
+
+    // An earlier release has left the first shard with one large tag, and no other slot.
+    let mut starved = start.clone();
+    Step::Move { from: id(0), to: id(1), slots: SlotSet::of_range(1..=5460) }.apply(&mut starved);
+    let one_each = |it| if [0, 6000, 12_000].contains(&it) { 30 * MB } else { 0 };
+    let mut measured = weights(&starved, &[40 * MB; 3], one_each);
+    assert!(is_near(&rebalanced(&starved, &measured).layout, [5461; 3]));
+    // New keys are better off elsewhere while that shard is full.
+    (measured.sources[0].fullness, measured.sources[0].kept_share) = (Fullness::Refusing, 1.0);
+    assert_eq!(counts(&rebalanced(&starved, &measured).layout)[0], 1);
 }
 
 #[test]
