@@ -137,6 +137,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory and does not evict."
 
+      - alert: LarderReplicaTooSmall
+        # The finding small_replica has the same thresholds. The nodes of a shard have the same replid.
+        expr: >-
+          max by (job, instance) (
+            redis_data_room_bytes{job=~"larder.*"} < on (job, replid) group_left () 0.95 * max by (job, replid) (
+              redis_data_room_bytes
+              and on (job, instance) redis_instance_info{role="master"}
+              and on (job, instance) redis_memory_max_bytes > 0
+            )
+            or on (job, instance)
+            (redis_memory_used_bytes{job=~"larder.*"} - redis_mem_not_counted_for_eviction_bytes)
+              > 1.1 * (redis_memory_max_bytes > 0) > redis_memory_max_bytes + 4 * 2^20
+          )
+          and on (job, instance) redis_instance_info{role="slave"}
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Replica {{ $labels.instance }} has outgrown its maxmemory, or will when its primary fills up."
+          description: "Replicas do not evict, so it can run out of memory. `larder cluster status` names the sizes and the cure."
+
       - alert: LarderMostlyUnevictable
         # The finding mostly_kept has the same figure and the same threshold.
         expr: >-

@@ -64,6 +64,52 @@ tests:
               summary: Keys that cannot be evicted take 85% of the room on a.
               description: Writes fail once these keys fill it. `larder cluster status` names their prefixes and the cure.
 
+  - name: a replica is too small for its own primary's limit, or has outgrown its limit under a primary without one
+    interval: 1m
+    input_series:
+      - { series: 'redis_instance_info{job="larder", instance="a", role="master"}', values: 1+0x10 }
+      - { series: 'redis_data_room_bytes{job="larder", instance="a", replid="x"}', values: 400e6+0x10 }
+      - { series: 'redis_memory_max_bytes{job="larder", instance="a"}', values: 400e6+0x10 }
+      - { series: 'redis_memory_used_bytes{job="larder", instance="a"}', values: 10e6+0x10 }
+      - { series: 'redis_mem_not_counted_for_eviction_bytes{job="larder", instance="a"}', values: 0+0x10 }
+      - { series: 'redis_instance_info{job="larder", instance="b", role="slave"}', values: 1+0x10 }
+      - { series: 'redis_data_room_bytes{job="larder", instance="b", replid="x"}', values: 200e6+0x10 }
+      - { series: 'redis_memory_max_bytes{job="larder", instance="b"}', values: 200e6+0x10 }
+      - { series: 'redis_memory_used_bytes{job="larder", instance="b"}', values: 10e6+0x10 }
+      - { series: 'redis_mem_not_counted_for_eviction_bytes{job="larder", instance="b"}', values: 0+0x10 }
+      - { series: 'redis_instance_info{job="larder", instance="c", role="slave"}', values: 1+0x10 }
+      - { series: 'redis_data_room_bytes{job="larder", instance="c", replid="x"}', values: 390e6+0x10 }
+      - { series: 'redis_memory_max_bytes{job="larder", instance="c"}', values: 390e6+0x10 }
+      - { series: 'redis_memory_used_bytes{job="larder", instance="c"}', values: 400e6+0x10 }
+      - { series: 'redis_mem_not_counted_for_eviction_bytes{job="larder", instance="c"}', values: 0+0x10 }
+      - { series: 'redis_instance_info{job="larder", instance="d", role="master"}', values: 1+0x10 }
+      - { series: 'redis_data_room_bytes{job="larder", instance="d", replid="y"}', values: 900e6+0x10 }
+      - { series: 'redis_memory_max_bytes{job="larder", instance="d"}', values: 0+0x10 }
+      - { series: 'redis_memory_used_bytes{job="larder", instance="d"}', values: 300e6+0x10 }
+      - { series: 'redis_mem_not_counted_for_eviction_bytes{job="larder", instance="d"}', values: 0+0x10 }
+      - { series: 'redis_instance_info{job="larder", instance="e", role="slave"}', values: 1+0x10 }
+      - { series: 'redis_data_room_bytes{job="larder", instance="e", replid="y"}', values: 200e6+0x10 }
+      - { series: 'redis_memory_max_bytes{job="larder", instance="e"}', values: 200e6+0x10 }
+      - { series: 'redis_memory_used_bytes{job="larder", instance="e"}', values: 300e6+0x10 }
+      - { series: 'redis_mem_not_counted_for_eviction_bytes{job="larder", instance="e"}', values: 0+0x10 }
+      - { series: 'redis_instance_info{job="larder", instance="f", role="slave"}', values: 1+0x10 }
+      - { series: 'redis_data_room_bytes{job="larder", instance="f", replid="y"}', values: 350e6+0x10 }
+      - { series: 'redis_memory_max_bytes{job="larder", instance="f"}', values: 350e6+0x10 }
+      - { series: 'redis_memory_used_bytes{job="larder", instance="f"}', values: 300e6+0x10 }
+      - { series: 'redis_mem_not_counted_for_eviction_bytes{job="larder", instance="f"}', values: 0+0x10 }
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: LarderReplicaTooSmall
+        exp_alerts:
+          - exp_labels: { severity: warning, job: larder, instance: b }
+            exp_annotations:
+              summary: Replica b has outgrown its maxmemory, or will when its primary fills up.
+              description: Replicas do not evict, so it can run out of memory. `larder cluster status` names the sizes and the cure.
+          - exp_labels: { severity: warning, job: larder, instance: e }
+            exp_annotations:
+              summary: Replica e has outgrown its maxmemory, or will when its primary fills up.
+              description: Replicas do not evict, so it can run out of memory. `larder cluster status` names the sizes and the cure.
+
   - name: a link to another region is either down or lagging
     interval: 1m
     input_series:

@@ -69,6 +69,18 @@ pub(crate) fn unevictable_ratio(info: &Info) -> Sample {
     }
 }
 
+/// The figure behind the finding `small_replica`. A node knows only its own, so the label lets an alert compare those of a shard.
+pub(crate) fn data_room(info: &Info) -> Option<Sample> {
+    Some(Sample {
+        name: "data_room_bytes".to_owned(),
+        help: "The lower of maxmemory and the machine's memory, plus the storage tier. The nodes of a shard have the same replid."
+            .to_owned(),
+        unit: Unit::Plain,
+        labels: vec![("replid", info.text("master_replid").to_owned())],
+        value: Value::Gauge(info.memory().room()? as f64),
+    })
+}
+
 /// The verdict and the findings of `larder cluster status`, as far as this node can tell them.
 pub(crate) fn of_layout(layout: &Layout) -> Vec<Sample> {
     let gauge = |name: &str, help: &str, labels, value| Sample {

@@ -108,6 +108,7 @@ impl Site {
                     let mut samples = admitted.viewer.samples();
                     let info = status::local::own_info(&*admitted.viewer);
                     samples.push(metrics::unevictable_ratio(&info));
+                    samples.extend(metrics::data_room(&info));
                     let layout =
                         status::local::layout_with_own_state(&*host, &*admitted.viewer, &info);
                     samples.extend(layout.iter().flat_map(metrics::of_layout));

@@ -6,6 +6,7 @@ use larder_config::options::{self, Kind};
 use larder_remote::{Connection, Error};
 
 use super::manifest::Settings;
+use crate::concerns::Concern;
 use crate::definitions::{self, is_secret_option};
 use crate::indexes::Indexes;
 use crate::operation::{Failure, Session};
@@ -27,7 +28,12 @@ pub fn collect(session: &mut Session, warnings: &mut Vec<String>) -> Result<Sett
             }
             Err(error) => return Err(Failure::from(error)),
         };
-        let votes = |map: &Map| maps.iter().filter(|other| *other == map).count();
+        // Shards may have machines of different sizes, and a restore sets no option that depends on them.
+        let counts = |(name, _): &(&String, &String)| {
+            what == "users" || Concern::of(name) != Concern::Machines
+        };
+        let is_equal = |a: &Map, b: &Map| a.iter().filter(counts).eq(b.iter().filter(counts));
+        let votes = |map: &Map| maps.iter().filter(|other| is_equal(other, map)).count();
         let chosen = maps.iter().zip(&addresses).rev().max_by_key(|(map, _)| votes(map));
         if let Some((_, address)) = chosen.filter(|(map, _)| votes(map) < maps.len()) {
             warnings.push(format!(

@@ -234,7 +234,8 @@ impl Target {
         }
         if !old.is_empty() {
             out.warnings.push(format!(
-                "User {name} accepts the backup's password beside its own. `larder cluster rotate-password` ends both."
+                "User {name} accepts the backup's password beside its own. To end that later, run `larder cluster rotate-password \
+                 --for-user {name} --new-pass-file FILE` with its own password in that file."
             ));
         }
         out.rules = old.iter().map(|hash| (*hash).to_owned()).collect();

@@ -55,6 +55,12 @@ fn one_restore_gives_the_cache_back_and_the_target_keeps_its_logins_and_its_memo
     assert_eq!(accepted(), [true, true, false, false]);
     it.expect(&format!("restore @1 {place} --no-data --logins {OPERATOR}"), 0, &[]);
     assert_eq!(accepted(), [true; 4]);
+    it.expect(
+        &format!("rotate-password @1 --for-user default --new-pass app-new {OPERATOR}"),
+        0,
+        &[],
+    );
+    assert_eq!(accepted(), [true, true, false, true]);
 }
 
 #[test]
@@ -81,7 +87,7 @@ fn a_declaration_restores_options_unless_it_has_its_own_and_names_what_it_leaves
         let text = format!(
             r#"{{"nodes": ["@1"], "shards": 1, "replicas": 0, "restoreFrom": "{place}", "users": {{"a": {{"rules": "off"}}}}{options}}}"#
         );
-        it.folder.file("cluster.json", it.fill_in(&text));
+        it.folder.file("cluster.json", &it.fill_in(&text));
         let line = format!("apply --file {} --yes", it.folder.path("cluster.json").display());
         it.expect(&line, 0, &[phrase, "declared users count: team."]);
         assert_eq!(it[1].ask("CONFIG GET key-groups"), ["key-groups", groups]);

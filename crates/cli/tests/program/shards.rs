@@ -65,10 +65,14 @@ fn a_second_shard_needs_consent_for_the_requests_that_it_would_refuse() {
 #[test]
 #[ignore = "needs several servers"]
 fn apply_leaves_a_rebalance_alone_and_finishes_an_interrupted_change() {
-    let (cluster, _) = one_shard("ab", "");
+    let (cluster, port) = one_shard("ab", "");
+    // Empty slots are shared out evenly, so most slots need a key.
+    for batch in 0..40 {
+        Client::to(port).pipeline((0..1000).map(|number| format!("SET {batch}:{number} x")));
+    }
     cluster.expect(GROW, 0, &[]);
     let mut client = ClusterClient::to(cluster[0].port);
-    client.ask("SETRANGE large 499999 x");
+    client.ask("SETRANGE large 1999999 x");
     cluster.expect("rebalance @0 --yes", 0, &["Move"]);
     let uneven = slot_count(&cluster[0]);
     assert!(uneven.abs_diff(8192) > 2000, "{uneven}");

@@ -15,13 +15,18 @@ fn machines(megabytes: &[u32]) -> Operated {
     it
 }
 
+/// Writes 20 MB to the first node.
+fn fill(it: &Operated) {
+    it[0].connect().pipeline((0..200).map(|number| format!("SETRANGE page:{number} 100000 x")));
+}
+
 #[test]
 #[ignore = "needs several servers"]
 fn a_replica_that_is_too_small_needs_consent_once_and_is_a_finding() {
     let it = machines(&[64, 12]);
     let declare = |more: &str| {
         let text = format!(r#"{{"nodes": ["@0", "@1"], "shards": 1, "replicas": 1{more}}}"#);
-        it.folder.file("cluster.json", it.fill_in(&text));
+        it.folder.file("cluster.json", &it.fill_in(&text));
         format!("apply --file {}", it.folder.path("cluster.json").display())
     };
     let refusal =
@@ -37,10 +42,20 @@ fn a_replica_that_is_too_small_needs_consent_once_and_is_a_finding() {
     it.expect(&format!("{} --yes", declare("")), 0, &[]);
     it.expect("status @0 --json", 1, &["small_replica"]);
 
-    it[0].ask("SETRANGE large 20000000 x");
+    fill(&it);
     it.expect_soon("status @0", 1, &["Replica @1 has outgrown"]);
     assert_eq!([it[0].figure("evicted_keys"), it[1].figure("evicted_keys")], [0, 0]);
     it.expect("failover @0 @1 --dry-run", 0, &["As the primary, node @1 will evict about"]);
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_backup_does_not_mind_shards_of_different_sizes() {
+    let it = machines(&[64, 12]);
+    it.expect("apply @0 @1 --shards 2 --replicas 0 --yes", 0, &[]);
+    let said =
+        it.expect(&format!("backup @0 {} --yes", it.folder.path("backup").display()), 0, &[]);
+    assert!(!said.contains("The primaries differ"), "{said}");
 }
 
 #[test]
@@ -49,7 +64,7 @@ fn a_move_to_a_smaller_machine_needs_consent_only_if_the_data_does_not_fit() {
     let it = machines(&[64, 12]);
     let line = "apply @1 --from @0 --shards 1 --replicas 0 --dry-run";
     it.expect(line, 0, &["While the plan runs, @1 is a replica of the larger node @0"]);
-    it[0].ask("SETRANGE large 20000000 x");
+    fill(&it);
     it.expect(line, 1, &["its primary @0 holds", "--allow-small-replica"]);
     it.expect(&format!("{line} --allow-small-replica"), 0, &["node @1 will evict about"]);
 }

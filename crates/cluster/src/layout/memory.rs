@@ -1,8 +1,6 @@
 //! How much data a node has room for, and whether a replica can hold its primary's data. A replica never evicts, so it grows as
 //! far as its primary does. It must never know where the figures come from.
 
-use super::{Health, Layout, Node};
-
 /// Machines of one type report slightly different sizes, so sizes count as equal within this part.
 const SIZE_TOLERANCE: u64 = 20;
 /// A replica's buffers and tables differ from its primary's, so it may exceed its limit by this part, or by these bytes.
@@ -62,16 +60,5 @@ impl Memory {
         let allowed =
             |limit: u64| limit.saturating_add(OVERSHOOT_BYTES.max(limit / OVERSHOOT_PART));
         self.limit.is_some_and(|limit| self.used > allowed(limit))
-    }
-}
-
-impl Layout {
-    /// Whether a node is a replica that has outgrown its limit, or will when its primary fills up.
-    #[must_use]
-    pub fn is_small_replica(&self, node: &Node) -> bool {
-        let Some(primary) = node.primary() else { return false };
-        // During a full sync, a replica may hold its old data beside the new.
-        (node.health == Health::Up && node.memory.is_outgrown())
-            || self.node(primary).is_some_and(|it| node.memory.is_too_small_for(&it.memory))
     }
 }

@@ -39,6 +39,15 @@ pub(super) const KINDS: &[Kind] = &[
         }),
     },
     Kind {
+        name: "small_replica",
+        verdict: Verdict::AtRisk,
+        meaning: "A replica has outgrown its `maxmemory`, or will when its larger primary fills up. Replicas do not evict, so it can run out of memory.",
+        cure: "Replace it by a machine of its primary's size, or set a `maxmemory` that fits all nodes of the shard.",
+        find: Find::Many(|layout| {
+            layout.nodes.iter().filter_map(|node| small_replica(layout, node)).collect()
+        }),
+    },
+    Kind {
         name: "writes_refused",
         verdict: Verdict::AtRisk,
         meaning: "A primary refuses all writes, with the error code that the finding names.",
@@ -279,4 +288,32 @@ impl OpenMove {
         let (from, to) = (layout.name(self.from), layout.name(self.to));
         format!("The move of {} from {from} to {to}", slots_text(&self.slots))
     }
+}
+
+fn small_replica(layout: &Layout, node: &Node) -> Option<String> {
+    let (own, primary) = (&node.memory, layout.node(node.primary()?)?);
+    let mib = |bytes: u64| bytes >> 20;
+    // During a full sync, a replica may hold its old data beside the new.
+    let state = if node.health == Health::Up && own.is_outgrown() {
+        format!(
+            "has outgrown its maxmemory of {} MiB, and holds {} MiB",
+            mib(own.limit?),
+            mib(own.used)
+        )
+    } else if own.is_too_small_for(&primary.memory) {
+        format!(
+            "is too small: it has room for {} MiB, and its primary may fill {} MiB",
+            mib(own.room()?),
+            mib(primary.memory.room()?)
+        )
+    } else {
+        return None;
+    };
+    Some(format!(
+        "Replica {} {state}. Replicas do not evict, so it can run out of memory. Give it the size of its primary {}, or set that node's \
+         maxmemory to {}mb.",
+        node.name(),
+        primary.name(),
+        mib(own.room()? - own.disk)
+    ))
 }
