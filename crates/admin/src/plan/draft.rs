@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use larder_cluster::layout::{Health, Layout, Role, ranges_text};
+use larder_cluster::layout::{Health, Layout, Node, Role, ranges_text};
 use larder_cluster::{NodeId, SlotSet};
 
 use super::weights::Weights;
@@ -184,6 +184,11 @@ impl Step {
             Step::Forget(ids) => format!("Remove {} from the cluster", layout.names(ids)),
         }
     }
+}
+
+/// Whether a node will be there to hold data.
+pub(super) fn stays(node: &Node, old: &[NodeId]) -> bool {
+    !old.contains(&node.id) && !node.health.is_down() && !node.is_witness
 }
 
 fn give(layout: &mut Layout, owner: NodeId, slots: &SlotSet) {

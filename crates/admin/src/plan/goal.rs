@@ -9,7 +9,7 @@ use larder_cluster::layout::Node;
 use larder_cluster::{NodeId, SlotSet};
 
 use super::balance;
-use super::draft::{Draft, FailoverMode, Step};
+use super::draft::{Draft, FailoverMode, Step, stays};
 use super::placement::{Sizes, best_heir, place_replicas};
 
 /// What is to become of the nodes of a cluster whose slots all have owners.
@@ -66,11 +66,6 @@ pub(super) fn reach(draft: &mut Draft, goal: &Goal<'_>) {
     if !leaving.is_empty() {
         draft.push(Step::Forget(leaving.to_vec()));
     }
-}
-
-/// Whether a node will be there to hold data.
-pub(super) fn stays(node: &Node, old: &[NodeId]) -> bool {
-    !old.contains(&node.id) && !node.health.is_down() && !node.is_witness
 }
 
 /// Brings each receiver up to an equal share of the slots, at the expense of the largest shards.

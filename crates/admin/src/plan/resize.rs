@@ -5,8 +5,8 @@ use larder_base::sort::CompactSort;
 use larder_cluster::layout::{Layout, Node, ranges_text};
 use larder_cluster::{NodeId, SlotSet};
 
-use super::draft::{Draft, Step};
-use super::goal::{Goal, reach, stays};
+use super::draft::{Draft, Step, stays};
+use super::goal::{Goal, reach};
 use super::placement::{choose_primaries, spread_primaries};
 use super::sizes::WantedSizes;
 

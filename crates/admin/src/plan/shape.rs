@@ -4,8 +4,8 @@ use larder_base::Slot;
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Layout, Node};
 
-use super::draft::{Draft, Step};
-use super::goal::{Goal, reach, stays};
+use super::draft::{Draft, Step, stays};
+use super::goal::{Goal, reach};
 use super::placement::{Sizes, choose_primaries};
 use super::resize::{Refusal, assign_shares, closing_order, staying};
 use super::sizes::WantedSizes;

@@ -4,7 +4,7 @@
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Layout, Memory, Node};
 
-use super::goal::stays;
+use super::draft::stays;
 
 /// A replica that is smaller than its primary counts as so many pairs of unequal members.
 const SMALLER_REPLICA: usize = 8;

@@ -4,6 +4,7 @@
 //! It leaves no trace of its progress. A second run recognises the work of an interrupted one by comparing values.
 
 mod checks;
+mod comparison;
 mod indexes;
 mod options;
 mod region;

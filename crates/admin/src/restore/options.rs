@@ -6,7 +6,7 @@ use larder_config::key_groups::{self, KeyGroups};
 use larder_config::options::{self, Change as Mutability};
 use larder_config::user_limits;
 
-use super::settings::Choice;
+use super::comparison::Choice;
 use super::{Existing, Extent, Wanted};
 use crate::backup::settings::{Map, is_saved};
 use crate::concerns::{Concern, differ, is_chosen};

@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use larder_config::user_limits::{self, LimitsByUser};
-
+use super::comparison::{Choice, limits_in, on_each_node};
 use super::source::{Backup, Source};
 use super::{Extent, Wanted, options, users};
 use crate::backup::settings::{self, Map};
@@ -19,13 +18,6 @@ pub struct Steps {
     pub after_keys: Plan<'static>,
     /// The options that `before_keys` sets.
     pub early_options: Map,
-}
-
-/// The changes that the target needs, and what the operator should know about those that it does not get.
-#[derive(Default)]
-pub struct Choice {
-    pub changes: Vec<Change>,
-    pub warnings: Vec<String>,
 }
 
 /// The steps that set what is wanted and differs on the target. The session must be locked.
@@ -137,22 +129,6 @@ fn choose(session: &mut Session, backup: &Backup, wanted: Wanted<'_>) -> Result<
         }
     }
     Ok(choice)
-}
-
-/// The answers of all nodes that answer.
-pub fn on_each_node(
-    session: &mut Session,
-    ask: fn(&mut crate::Connection) -> Result<Map, crate::Error>,
-) -> Result<Vec<Map>, Failure> {
-    let nodes = session.survey().answering();
-    let addresses: Vec<_> = nodes.iter().map(|node| node.address.clone()).collect();
-    Ok(session.pool.each(&addresses, ask).into_iter().collect::<Result<_, _>>()?)
-}
-
-/// The limits of the users among a server's options.
-pub fn limits_in(options: &Map) -> Result<LimitsByUser, Failure> {
-    let text = options.get(user_limits::OPTION).map_or("", String::as_str);
-    LimitsByUser::parse(text).map_err(Failure::new)
 }
 
 /// Whether repeating the command would meet the same failure.

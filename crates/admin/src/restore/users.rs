@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use larder_config::user_limits::{self, LimitsByUser, UserLimits};
 
-use super::settings::{Choice, limits_in, on_each_node};
+use super::comparison::{Choice, limits_in, on_each_node};
 use super::{Extent, Wanted};
 use crate::backup::settings::{self, Map};
 use crate::definitions::comparable_rules;
@@ -221,7 +221,8 @@ impl Target {
         let mut old: Vec<&str> = saved.hashes().filter(is_missing).collect();
         // Applications use `default` too, but an old password of an administrator is only a risk.
         let is_for_applications = name == DEFAULT_USER || !self.is_internal(name);
-        if !old.is_empty() && !(wanted.old_logins && is_for_applications) {
+        let adds_old = wanted.old_logins && is_for_applications;
+        if !old.is_empty() && !adds_old {
             out.reasons.push(if is_for_applications {
                 Reason::OldLogin
             } else {

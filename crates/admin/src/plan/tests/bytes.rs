@@ -101,8 +101,9 @@ fn every_shard_keeps_or_regains_its_share_of_the_empty_slots() {
     let is_near = |layout: &Layout, shares: [usize; 3]| {
         counts(layout).into_iter().zip(shares).all(|(count, share)| count.abs_diff(share) <= 3)
     };
-    let tags =
-        |it: u16| if it % 400 == 0 && it < 8000 { 8 * MB / u64::from(it / 400 + 1) } else { 0 };
+    let tags = |it: u16| {
+        if it.is_multiple_of(400) && it < 8000 { 8 * MB / u64::from(it / 400 + 1) } else { 0 }
+    };
     let start = created(&[0, 1, 2], 0);
     for (capacities, shares) in [([40, 40, 40], [5461; 3]), ([40, 40, 80], [4096, 4096, 8192])] {
         let measured = weights(&start, &capacities.map(|it| it * MB), tags);
