@@ -23,7 +23,7 @@ use crate::operation::{
     reshape,
 };
 use crate::pool::Pool;
-use crate::restore::{Existing, Wanted, check_files, restore};
+use crate::restore::{Existing, Extent, Wanted, check_files, restore};
 use crate::survey::NodeState;
 
 /// A repair, the shape, a mode, a restore and the users may each take a pass, and a failover one more.
@@ -184,7 +184,16 @@ impl Applier {
             }
             _ => None,
         };
-        let wanted = Wanted { data: Some(Existing::Refuse), users: false, options: false };
+        // The next pass would remove whatever the declaration does not name.
+        let users: Vec<String> =
+            declaration.users.iter().flat_map(BTreeMap::keys).cloned().collect();
+        let options: Option<Vec<String>> =
+            declaration.options.as_ref().map(|all| all.keys().cloned().collect());
+        let wanted = Wanted {
+            users: Extent::Declared(&users),
+            options: options.as_deref().map_or(Extent::Usual, Extent::Declared),
+            ..Wanted::keys(Existing::Refuse)
+        };
         let amend = |failure| declaration.amend_advice(failure);
         for pass in 0..PASSES_MAX {
             match self.pass(session, declaration, start, backup.is_none()).map_err(amend)? {
@@ -244,11 +253,13 @@ impl Applier {
             accepts_loss: declaration.accepts_loss,
             allows_eviction: declaration.allows_eviction,
             data_bytes_max: start.rollout.as_ref().and_then(|it| it.data_bytes_max),
+            has_one_size: declaration.stateful_set.is_some(),
             changes: &changes,
             // After its first step, a run waits for its own changes to settle.
             is_watching: self.is_watching && !session.has_begun(),
         };
         session.options.allows_cross_slot = declaration.allows_cross_slot;
+        session.options.allows_small_replica = declaration.allows_small_replica;
         reshape(session, &wish)
     }
 }

@@ -12,7 +12,7 @@ use larder_remote::Cause;
 
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
-use super::{conditions, dead_links, key_moves, resizing, room, slot_moves};
+use super::{conditions, dead_links, key_moves, resizing, room, slot_moves, small_replicas};
 use crate::info::Info;
 use crate::plan::{Draft, FailoverMode, Step, close_open_slots};
 use crate::survey::Survey;
@@ -101,7 +101,10 @@ pub(super) fn plan_of<'a>(before: &Layout, draft: &Draft) -> Plan<'a> {
     let risks = after.findings().into_iter().filter(|it| it.verdict != Verdict::Healthy);
     Plan {
         tasks: draft.steps.iter().map(|step| task(before, step.clone())).collect(),
-        warnings: risks.map(|risk| format!("Afterwards: {}", risk.sentence)).collect(),
+        warnings: risks
+            .map(|risk| format!("Afterwards: {}", risk.sentence))
+            .chain(small_replicas::warnings(before, draft))
+            .collect(),
     }
 }
 
@@ -139,7 +142,7 @@ pub(super) fn execute_resize(
     outcome
 }
 
-/// Refuses a plan that would fill a node, or whose nodes could not log in to each other. Returns a warning for
+/// Refuses a plan that would fill a node, that adds a replica which is too small, or whose nodes could not log in to each other. Returns a warning for
 /// each node that will evict keys, and for slots that cannot move whole.
 pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<Vec<String>, Failure> {
     if let Some(reason) =
@@ -147,6 +150,7 @@ pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<Vec<String>,
     {
         return Err(Failure::new(reason).advise("Leave out --key-by-key."));
     }
+    small_replicas::require_consent(session, draft)?;
     let mut incoming: BTreeMap<NodeId, SlotSet> = BTreeMap::new();
     for step in &draft.steps {
         if let Step::Move { to, slots, .. } = step {

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use larder_cluster::layout::{Health, Layout, Role, ranges_text};
+use larder_cluster::layout::{Health, Layout, Node, Role, ranges_text};
 use larder_cluster::{NodeId, SlotSet};
 
 use super::weights::Weights;
@@ -81,6 +81,8 @@ pub struct Draft {
     pub weights: Rc<Weights>,
     /// A change of the set of shards may have been interrupted, so unequal shares need not be intended.
     pub is_resizing: bool,
+    /// Working replicas may change shards if they are too small for their primaries.
+    pub regroups: bool,
 }
 
 impl Draft {
@@ -88,7 +90,7 @@ impl Draft {
     #[must_use]
     pub fn new(layout: Layout) -> Draft {
         let is_resizing = layout.nodes.iter().any(|node| node.is_resizing);
-        Draft { layout, steps: Vec::new(), weights: Rc::default(), is_resizing }
+        Draft { layout, steps: Vec::new(), weights: Rc::default(), is_resizing, regroups: false }
     }
 
     /// Whether a step moves slots.
@@ -182,6 +184,11 @@ impl Step {
             Step::Forget(ids) => format!("Remove {} from the cluster", layout.names(ids)),
         }
     }
+}
+
+/// Whether a node will be there to hold data.
+pub(super) fn stays(node: &Node, old: &[NodeId]) -> bool {
+    !old.contains(&node.id) && !node.health.is_down() && !node.is_witness
 }
 
 fn give(layout: &mut Layout, owner: NodeId, slots: &SlotSet) {
