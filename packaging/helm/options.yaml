@@ -254,6 +254,7 @@ repl-ping-slave-period: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 repl-ping-replica-period: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 repl-backlog-size: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["1","9223372036854775807"]}
 repl-changed-keys: {"pattern":"-?[0-9]+","range":["0","1073741824"]}
+repl-pace-writes: {"pattern":"yes|no"}
 repl-throttle-writes: {"pattern":"yes|no"}
 repl-backlog-ttl: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 min-slaves-to-write: {"pattern":"-?[0-9]+","range":["0","2147483647"]}

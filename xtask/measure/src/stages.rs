@@ -98,12 +98,12 @@ fn apply(setup: &Setup, kind: Kind) -> Result<()> {
     let start =
         |workers| with_workers(setup, workers).args(&options).try_start_replica_of(&primary);
     let replicas = [start(1)?, start(2)?, start(MANY)?];
-    replicas.iter().try_for_each(|replica| replica.signal("STOP"))?;
+    replicas.iter().try_for_each(|replica| replica.signal("-STOP"))?;
     let written = Usage::during(&primary, || write(&primary, kind, 1_000_000))?;
     let end: u64 = primary.try_connect()?.try_field("master_repl_offset")?;
     let catch_up = |replica: &Server| {
         Usage::during(replica, || {
-            replica.signal("CONT")?;
+            replica.signal("-CONT")?;
             let mut client = replica.try_connect()?;
             wait_until(|| Ok(client.try_field::<u64>("master_repl_offset")? >= end))
         })

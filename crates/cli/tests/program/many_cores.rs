@@ -87,7 +87,7 @@ fn a_replica_that_was_behind_equals_its_primary_and_so_does_its_aof() {
     let primary = with_four_workers().start();
     let mut replica = with_four_workers().option("appendonly", "yes").start_replica_of(&primary);
     until("the AOF has begun", || replica.field("aof_rewrite_in_progress") == "0");
-    replica.signal("STOP").unwrap();
+    replica.signal("-STOP").unwrap();
     write_from_four_clients(&primary, |writer, number| {
         let key = number % 97;
         match number % 4 {
@@ -100,7 +100,7 @@ fn a_replica_that_was_behind_equals_its_primary_and_so_does_its_aof() {
             _ => vec![format!("ZADD ranks:{key} {number} {writer}")],
         }
     });
-    replica.signal("CONT").unwrap();
+    replica.signal("-CONT").unwrap();
     primary.connect().pipeline(["SET last 1", "WAITAOF 0 1 0"]);
     let digest = primary.ask("DEBUG DIGEST");
     assert_eq!(replica.ask("DEBUG DIGEST"), digest);

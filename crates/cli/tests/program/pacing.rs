@@ -17,7 +17,7 @@ fn primary() -> Server {
 /// The link of a replica that has its copy and has caught up.
 fn online_replica(primary: &Server, capabilities: &str) -> Client {
     let mut link = primary.connect();
-    link.ask(format!("REPLCONF capa psync2 {capabilities}"));
+    link.ask(format!("REPLCONF listening-port 1 capa psync2 {capabilities}"));
     link.send("PSYNC ? -1");
     let mut lines = (&mut link).lines().map(Result::unwrap);
     let len = lines.find_map(|line| line.strip_prefix('$')?.parse().ok()).unwrap();

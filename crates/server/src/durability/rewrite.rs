@@ -354,7 +354,11 @@ mod tests {
         let server = server();
         server.durability.aof.note(|status| status.scheduled = true);
         let is_due_while = |loads: bool| {
-            server.node.engine.restrictions.set(Restriction::Loading, loads);
+            server
+                .node
+                .engine
+                .restrictions
+                .set(larder_engine::restrictions::Restriction::Loading, loads);
             is_due(&server)
         };
         assert_eq!([true, false].map(is_due_while), [false, true]);

@@ -68,7 +68,7 @@ impl Snapshot {
 
 impl Strays {
     /// Where a collection went after it had come to this place, if it did: perhaps back to the same key.
-    fn moved_since(
+    pub(crate) fn moved_since(
         &self,
         name: (usize, u64),
         place: &Arc<Whereabouts>,
