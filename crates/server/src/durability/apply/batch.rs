@@ -7,7 +7,6 @@
 
 use std::ops::Range;
 
-use larder_base::SlotSet;
 use larder_base::slot::Slot;
 use larder_commands::rules::{Replay, Route};
 use larder_commands::{Args, Begin, Find, Flags, KeySpec, Run};
@@ -31,6 +30,9 @@ const BYTES_MAX: usize = 1 << 20;
 /// The arguments of one command.
 pub(super) type Words<'i> = SmallVec<[&'i [u8]; 8]>;
 
+/// One bit for each slot. A `SlotSet` is shared, so each insertion would take an atomic operation.
+type SlotBits = [u64; Slot::COUNT / 64];
+
 /// Finds the requests of some input.
 pub trait Requests {
     /// Returns the place of the next request, and appends the places of its arguments to `words`. It has at least one.
@@ -51,7 +53,7 @@ pub(super) struct Batch {
     /// The steps whose time depends on what their keys hold.
     pub uncertain: Vec<Step>,
     /// The slots of all steps, ascending by database.
-    slots: Vec<(DbIndex, SlotSet)>,
+    slots: Vec<(DbIndex, SlotBits)>,
 }
 
 /// One request.
@@ -145,7 +147,12 @@ impl Batch {
     pub fn list_slots(&self, out: &mut Vec<(DbIndex, u16)>) {
         out.clear();
         for (db, slots) in &self.slots {
-            out.extend(slots.iter().map(|slot| (*db, slot.get())));
+            for (first, mut bits) in (0..).step_by(64).zip(slots.iter().copied()) {
+                while bits != 0 {
+                    out.push((*db, first + u16::try_from(bits.trailing_zeros()).unwrap_or(0)));
+                    bits &= bits - 1;
+                }
+            }
         }
     }
 
@@ -176,10 +183,12 @@ impl Batch {
         };
         lane.push(step);
         let position = self.slots.partition_point(|(other, _)| *other < db);
-        match self.slots.get_mut(position).filter(|(other, _)| *other == db) {
-            Some((_, slots)) => _ = slots.insert(slot),
-            None => self.slots.insert(position, (db, SlotSet::of_range(step.slot..=step.slot))),
+        if self.slots.get(position).is_none_or(|(other, _)| *other != db) {
+            self.slots.insert(position, (db, [0; _]));
         }
+        let bits = self.slots.get_mut(position).and_then(|(_, all)| all.get_mut(slot.index() / 64));
+        let Some(bits) = bits else { unreachable!("the database is listed, with all its slots") };
+        *bits |= 1 << (slot.index() % 64);
         step
     }
 
@@ -262,10 +271,16 @@ impl Applier<'_> {
         let mut division = division.filter(|_| !is_in_transaction);
         let (registry, mut weight) = (&self.server.engine().registry, 0);
         batch.clear(division.map_or(0, |it| it.lanes));
+        let mut last: (&[u8], _) = (&[], None);
         loop {
             let first = batch.words.len();
             let Some(bytes) = requests.next(input, &mut batch.words) else { return };
-            let entry = batch.words.get(first).and_then(|it| registry.find_recorded(it.of(input)));
+            let name = batch.words.get(first).map_or(&[][..], |it| it.of(input));
+            // A bulk load repeats one command.
+            if !name.iter().eq(last.0) {
+                last = (name, registry.find_recorded(name));
+            }
+            let entry = last.1;
             let (words, role) = (first..batch.words.len(), Role::Plain);
             let mut request = Parsed { bytes, words, entry, db, role, is_in_transaction };
             match division.and_then(|it| self.divide(batch, &mut request, input, it.lanes)) {

@@ -128,6 +128,13 @@ impl Job {
     /// begin with one.
     fn prefetch(&self, keyspace: &Keyspace, steps: &[Step]) -> SmallVec<[Option<Located>; WINDOW]> {
         let batch = &*self.batch;
+        // The applier has written the requests on another core. These short loops wait for many of its cache lines at once.
+        let ends = steps.iter().filter_map(|step| batch.ranges(batch.request_of(*step).0).last());
+        std::hint::black_box(ends.map(|it| it.of(&self.input).len()).fold(0, |all, len| all ^ len));
+        let bytes =
+            steps.iter().filter_map(|step| self.input.get(batch.request_of(*step).0.bytes.clone()));
+        let lines = bytes.flat_map(|bytes| bytes.iter().step_by(64).take(4));
+        std::hint::black_box(lines.fold(0, |all, byte| all ^ byte));
         let locate = |step: &Step| {
             let (request, entry) = batch.request_of(*step);
             keyspace.prefetch_head(request.db, step.slot);
