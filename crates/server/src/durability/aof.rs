@@ -250,7 +250,7 @@ impl Writer {
         let server = Arc::clone(&self.server);
         diverged::look_for_copy(&*server);
         loop {
-            if server.durability().aof.status.lock().has_diverged_copy {
+            if server.durability().aof.status.lock().diverged_copies.contains(&true) {
                 diverged::look_for_copy(&*server);
             }
             let (on, rewrite, ended) = {

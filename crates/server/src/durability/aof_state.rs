@@ -57,8 +57,8 @@ pub struct Status {
     pub base_size: u64,
     /// Times that forcing to disk took so long that replies had to wait.
     pub delayed: u64,
-    /// A former AOF has been set aside.
-    pub has_diverged_copy: bool,
+    /// Whether a first and a newest AOF have been set aside.
+    pub diverged_copies: [bool; 2],
     /// The last failure of the AOF was a full disk.
     pub is_disk_full: bool,
 }
@@ -100,7 +100,7 @@ impl Default for Aof {
             size: 0,
             base_size: 0,
             delayed: 0,
-            has_diverged_copy: false,
+            diverged_copies: [false; 2],
             is_disk_full: false,
         };
         Aof {

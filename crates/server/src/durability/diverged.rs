@@ -1,5 +1,5 @@
 //! Keeps the AOF of a former primary before a full sync replaces it, because it may hold writes that a failover has lost. The copy
-//! consists of hard links, so it takes no time. There is at most one, and the operator deletes it.
+//! consists of hard links, so it takes no time. The first and the newest copy stay until the operator deletes them.
 
 use std::path::Path;
 use std::{fs, io};
@@ -11,9 +11,14 @@ use super::host::DurabilityHost;
 use crate::config::Config;
 use crate::system::log::warning;
 
-/// The name of the folder with the copy.
-pub fn folder(config: &Config) -> String {
-    format!("{}.diverged", config.appenddirname)
+/// The names of the folders for the first and for the newest copy.
+fn folders(config: &Config) -> [String; 2] {
+    ["diverged", "diverged-newest"].map(|ending| format!("{}.{ending}", config.appenddirname))
+}
+
+/// The folder of the oldest copy, by [`look_for_copy`]'s last findings.
+pub fn oldest_folder(config: &Config, exist: [bool; 2]) -> Option<String> {
+    folders(config).into_iter().zip(exist).find_map(|(folder, exists)| exists.then_some(folder))
 }
 
 /// Makes the copy if there is room, and logs the outcome.
@@ -22,8 +27,16 @@ pub fn set_aside(server: &dyn DurabilityHost) {
     if !status.on || status.begins {
         return;
     }
-    let outcome = match copy(&config, status.size) {
-        Ok(()) => format!("is kept in {}", folder(&config)),
+    let [first, newest] = folders(&config);
+    let target = if Path::new(&first).exists() { newest } else { first };
+    let replaced = fs::metadata(&target).and_then(|it| it.modified()).ok();
+    let outcome = match copy(&config, status.size, &target) {
+        Ok(()) => match replaced.map(|time| time.elapsed().unwrap_or_default().as_secs()) {
+            Some(age) => format!(
+                "is kept in {target}. The AOF that was set aside there {age} s ago is deleted"
+            ),
+            None => format!("is kept in {target}"),
+        },
         Err(error) => {
             format!("cannot be kept, and its {} bytes are discarded: {error}", status.size)
         }
@@ -34,23 +47,23 @@ pub fn set_aside(server: &dyn DurabilityHost) {
     look_for_copy(server);
 }
 
-/// Notes for INFO whether the copy exists, so that no worker has to ask the disk.
+/// Notes for INFO which copies exist, so that no worker has to ask the disk.
 pub(super) fn look_for_copy(server: &dyn DurabilityHost) {
-    let exists = Path::new(&folder(&server.node().config())).exists();
-    server.durability().aof.note(|status| status.has_diverged_copy = exists);
+    let exist = folders(&server.node().config()).map(|folder| Path::new(&folder).exists());
+    server.durability().aof.note(|status| status.diverged_copies = exist);
 }
 
-fn copy(config: &Config, bytes: u64) -> io::Result<()> {
+fn copy(config: &Config, bytes: u64, target: &str) -> io::Result<()> {
     // The next AOF must be able to grow as large, and to be rewritten then.
     let disk = rustix::fs::statvfs(".")?;
     if disk.f_bavail.saturating_mul(disk.f_frsize) / 3 < bytes {
         return Err(io::ErrorKind::StorageFull.into());
     }
-    let (source, target) = (Path::new(&config.appenddirname), folder(config));
+    let source = Path::new(&config.appenddirname);
     let manifest = read_manifest(&FolderDisk::new(source)?, &config.appendfilename);
     let mut manifest = manifest.map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
     manifest.history.clear();
-    let draft = Path::new(&target).with_added_extension("tmp");
+    let draft = Path::new(target).with_added_extension("tmp");
     remove(&draft)?;
     fs::create_dir(&draft)?;
     for file in manifest.base.iter().chain(&manifest.increments) {
@@ -59,7 +72,7 @@ fn copy(config: &Config, bytes: u64) -> io::Result<()> {
     }
     let name = format!("{}.manifest", config.appendfilename);
     fs::write(draft.join(name), manifest.render(config.aof_checksum_enabled))?;
-    remove(Path::new(&target))?;
+    remove(Path::new(target))?;
     fs::rename(draft, target)
 }
 

@@ -250,9 +250,10 @@ pub const PERSISTENCE: &[Metric] = &[
     Metric::text(
         "aof_diverged_copy",
         "The folder with a former AOF whose last writes a failover may have lost, or none.",
-        |s| match s.server.durability.aof.status().has_diverged_copy {
-            true => Value::Text(crate::durability::diverged::folder(&s.options)),
-            false => Word("none"),
+        |s| {
+            let copies = s.server.durability.aof.status().diverged_copies;
+            crate::durability::diverged::oldest_folder(&s.options, copies)
+                .map_or(Word("none"), Value::Text)
         },
     ),
     Metric::gauge(
