@@ -116,6 +116,8 @@ struct Queues {
     short_since: Option<Instant>,
     /// Which share of the connections was looked at last for idle ones.
     idle_share: usize,
+    /// Since when connections without a login have kept others out.
+    blocked_since: Option<Millis>,
     /// Since when forwarding clients are being closed.
     draining_since: Option<Millis>,
 }

@@ -144,6 +144,12 @@ impl Server {
             < self.maxclients.load(Ordering::Relaxed)
     }
 
+    /// Whether less than a tenth of `maxclients` is left.
+    pub fn is_nearly_full(&self) -> bool {
+        let limit = self.maxclients.load(Ordering::Relaxed);
+        self.node.connected.open.load(Ordering::Acquire) >= limit - limit / 10
+    }
+
     /// Whether the server is full, and over a quarter of its connections have not logged in. As long as there is room, any number
     /// of clients may log in at once, as they do after a failover.
     pub fn is_full_of_unauthenticated(&self) -> bool {

@@ -13,7 +13,7 @@ use parking_lot::MutexGuard;
 use super::Server;
 use super::leaving::{Reason, dismiss};
 use crate::client::connection::Client;
-use crate::client::session::Via;
+use crate::client::session::{Session, Via};
 use crate::config::machine;
 use crate::config::values::{OutputLimit, OutputLimits};
 use crate::node::client_slots::WorkerState;
@@ -203,14 +203,9 @@ impl Limits {
         }
     }
 
-    /// Whether a connection has been idle, or an unauthenticated client, for too long. `is_crowded` says that
-    /// unauthenticated clients keep others out.
-    pub fn overstays(&self, client: &Client, now: Millis, is_crowded: bool) -> bool {
-        let login_ms_max = if is_crowded { RESERVE_LOGIN_MS_MAX } else { UNAUTHENTICATED_MS_MAX };
-        if !client.session.login.authenticated
-            && now.since(client.session.login.unknown_since) > login_ms_max
-            && !client.session.login.is_optional
-        {
+    /// Whether a connection has been idle, or an unauthenticated client, for too long.
+    pub fn overstays(&self, client: &Client, now: Millis, crowding: Crowding) -> bool {
+        if !client.session.login.authenticated && crowding.ousts(&client.session, now) {
             return true;
         }
         self.idle_ms > 0
@@ -223,6 +218,31 @@ impl Limits {
             && client.session.subscription_count() == 0
             && !client.session.modes.monitor
             && now.since(client.session.active) > self.idle_ms
+    }
+}
+
+/// How short the server is of room for connections.
+#[derive(Clone, Copy)]
+pub struct Crowding {
+    /// It is full, or nearly so.
+    pub is_tight: bool,
+    /// For how long connections without a login have kept others out.
+    pub blocked_ms: Option<i64>,
+}
+
+impl Crowding {
+    /// Whether a connection without a login must go.
+    fn ousts(self, session: &Session, now: Millis) -> bool {
+        let age = now.since(session.login.unknown_since);
+        match (session.login.is_optional, self.blocked_ms) {
+            (false, None) => age > UNAUTHENTICATED_MS_MAX,
+            (false, Some(_)) => age > RESERVE_LOGIN_MS_MAX,
+            // A Sentinel's subscriber waits for the next failover, so it goes only if closing all the others has not helped.
+            (true, blocked_ms) if session.subscription_count() > 0 => {
+                blocked_ms > Some(2 * RESERVE_LOGIN_MS_MAX)
+            }
+            (true, _) => self.is_tight && now.since(session.active) > RESERVE_LOGIN_MS_MAX,
+        }
     }
 }
 

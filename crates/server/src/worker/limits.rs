@@ -8,6 +8,7 @@ use parking_lot::MutexGuard;
 use super::Worker;
 use crate::client::connection::Client;
 use crate::node::client_slots::WorkerState;
+use crate::server::client_limits::Crowding;
 
 impl Worker {
     /// Takes over a changed configuration, at the beginning of a turn.
@@ -64,11 +65,14 @@ impl Worker {
         self.server.node.connected.reserve.close_overdue(self.now);
         if self.limits.idle_ms > 0 || unauthenticated {
             self.queues.idle_share = (self.queues.idle_share + 1) % SHARES;
-            let is_crowded = self.server.is_full_of_unauthenticated();
+            let since = self.queues.blocked_since.unwrap_or(self.now);
+            self.queues.blocked_since = self.server.is_full_of_unauthenticated().then_some(since);
+            let crowding = Crowding {
+                is_tight: self.server.is_nearly_full(),
+                blocked_ms: self.queues.blocked_since.map(|since| self.now.since(since)),
+            };
             for token in state.tokens_from(self.queues.idle_share, SHARES) {
-                if state
-                    .client(token)
-                    .is_some_and(|c| self.limits.overstays(c, self.now, is_crowded))
+                if state.client(token).is_some_and(|c| self.limits.overstays(c, self.now, crowding))
                 {
                     self.close(state, token);
                 }
