@@ -13,6 +13,7 @@ use super::session::{Outcome, Plan, Session};
 use super::settings::joining;
 use super::{conditions, first_split, keepers, measure, steps, weighing};
 use crate::plan::{self, Basis, Draft, FailoverMode, Step, Weights};
+use crate::survey::Survey;
 
 /// Which node a failover promotes. Both forms describe a result, so repeating one changes nothing.
 #[derive(Clone, Debug)]
@@ -195,6 +196,14 @@ fn fix_slots(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failu
     steps::plan_open_slots(survey, &mut closing);
     let (completions, closings): (Vec<Step>, Vec<Step>) =
         closing.steps.into_iter().partition(|step| matches!(step, Step::Complete { .. }));
+    if accepts_loss {
+        let gone = gone.iter().filter_map(|id| survey.layout.node(*id));
+        replace_replicas(
+            survey,
+            &mut draft,
+            gone.filter(|it| !lost.contains(&it.primary().unwrap_or(it.id))),
+        );
+    }
     if !gone.is_empty() {
         draft.push(Step::Forget(gone));
     }
@@ -231,6 +240,25 @@ fn fix_slots(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failu
         session.require_inspected(|_| true)?;
     }
     Ok(outcome)
+}
+
+/// Gives the places of replicas that are about to be forgotten to machines that have returned empty. The primaries could not invite
+/// those without their majority, and would not know afterwards that a replica is missing.
+fn replace_replicas<'s>(survey: &Survey, draft: &mut Draft, gone: impl Iterator<Item = &'s Node>) {
+    let is_empty = |node: &&Node| {
+        node.is_primary()
+            && node.slots.is_empty()
+            && !node.is_witness
+            && survey.layout.replicas_of(node.id).next().is_none()
+            && survey.info(node.id).is_some_and(|info| info.keys() == 0)
+    };
+    let mut returned: Vec<&Node> = survey.layout.nodes.iter().filter(is_empty).collect();
+    for (old, primary) in gone.filter_map(|old| Some((old, old.primary()?))) {
+        let at = returned.iter().position(|new| new.zone == old.zone).unwrap_or(0);
+        if at < returned.len() {
+            draft.push(Step::Replicate { node: returned.remove(at).id, primary });
+        }
+    }
 }
 
 fn has_majority(layout: &Layout) -> bool {
