@@ -19,6 +19,8 @@
 //! | `departed SLOTS` | slots that have left the shard, and whose keys are to be deleted |
 //! | `roster TEXT` | the state of keepers and no-loss mode, with a checksum: see [`Saved`] |
 //! | `inSync ID,ID...` | on a keeper: the nodes that had the data of their shards |
+//! | `grantMs N` | with keepers: the longest grant that this node may have given |
+//! | `votesWhileLoading 1` | all members know that a loading replica is no copy |
 //! | `leftCluster 1` | this node was reset, and does not join its seeds |
 //! | `removedNodes ID,ID...` | nodes that an operator has removed |
 
@@ -58,6 +60,10 @@ pub struct NodesConf {
     pub roster: Option<Saved>,
     /// On a keeper: the nodes that had the data of their shards.
     pub in_sync: Vec<NodeId>,
+    /// With keepers: for how long an answer of this node may bind it.
+    pub grant_ms: Option<u64>,
+    /// All members know that a loading replica is no copy.
+    pub may_vote_while_loading: bool,
     /// This node was reset, and has not been added to a cluster since.
     pub left_cluster: bool,
     /// Nodes that an operator has removed, oldest first.
@@ -221,6 +227,10 @@ impl NodesConf {
                 self.complete_imports.push(name);
             } else if name == "departed" {
                 self.departed = parse_slots(value).ok_or("a bad list of slots")?;
+            } else if name == "grantMs" {
+                self.grant_ms = Some(number()?);
+            } else if name == "votesWhileLoading" {
+                self.may_vote_while_loading = number()? != 0;
             } else if name == "leftCluster" {
                 self.left_cluster = number()? != 0;
             } else if name == "removedNodes" {
@@ -279,6 +289,12 @@ impl NodesConf {
         }
         for (at, id) in self.in_sync.iter().enumerate() {
             let _ = write!(text, "{}{id}", if at == 0 { " inSync " } else { "," });
+        }
+        if let Some(ms) = self.grant_ms {
+            let _ = write!(text, " grantMs {ms}");
+        }
+        if self.may_vote_while_loading {
+            text.push_str(" votesWhileLoading 1");
         }
         for import in &self.imports {
             let _ = write!(text, " import {import}");

@@ -18,6 +18,8 @@ use crate::tls::{CertificateField, TlsConfig, TlsState};
 
 /// How often a blocked write is tried again: a socket has room before it is reported as writable.
 const RETRY: Duration = Duration::from_millis(100);
+/// A blocking connect asks this often whether it is still wanted.
+const WANTED_LOOK: Duration = Duration::from_millis(100);
 
 /// The address of the other end.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,6 +132,19 @@ impl Stream {
     /// # Errors
     /// The peer is not accepted, does not accept this side, or takes too long.
     pub fn connect_tls(self, config: &TlsConfig, at_most: Duration) -> io::Result<Stream> {
+        self.connect_tls_while(config, at_most, &|| true)
+    }
+
+    /// The same, but it also times out as soon as it is no longer wanted.
+    ///
+    /// # Errors
+    /// As [`Stream::connect_tls`].
+    pub fn connect_tls_while(
+        self,
+        config: &TlsConfig,
+        at_most: Duration,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> io::Result<Stream> {
         let stream = self.begin_tls(config)?;
         let until = Instant::now() + at_most;
         while stream.is_handshaking() {
@@ -142,12 +157,12 @@ impl Stream {
                 ReadOutcome::Failed(error) => return Err(error),
             }
             let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            if left.is_zero() || !is_wanted() {
                 let text = "the peer does not answer in TLS";
                 return Err(io::Error::new(io::ErrorKind::TimedOut, text));
             }
             if stream.is_handshaking() {
-                stream.wait(Until::Readable, left);
+                stream.wait(Until::Readable, left.min(WANTED_LOOK));
             }
         }
         Ok(stream)
@@ -234,9 +249,22 @@ impl Stream {
         source: Option<IpAddr>,
         at_most: Duration,
     ) -> io::Result<Stream> {
+        Stream::connect_while(addresses, source, at_most, &|| true)
+    }
+
+    /// The same, but an attempt also times out as soon as it is no longer wanted.
+    ///
+    /// # Errors
+    /// The system's, for the last address.
+    pub fn connect_while(
+        addresses: impl IntoIterator<Item = SocketAddr>,
+        source: Option<IpAddr>,
+        at_most: Duration,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> io::Result<Stream> {
         let mut failed = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
         for address in addresses {
-            match connect_to(address, source, at_most) {
+            match connect_to(address, source, at_most, is_wanted) {
                 Ok(fd) => {
                     let local = TcpStream::from(fd.try_clone()?).local_addr()?.to_string();
                     return Ok(Stream::new(fd, PeerAddr::Tcp(address), local));
@@ -436,6 +464,7 @@ fn connect_to(
     address: SocketAddr,
     source: Option<IpAddr>,
     at_most: Duration,
+    is_wanted: &dyn Fn() -> bool,
 ) -> io::Result<OwnedFd> {
     let (fd, connects) = open_connection(address, source)?;
     if !connects {
@@ -444,7 +473,9 @@ fn connect_to(
     let until = Instant::now() + at_most;
     loop {
         let left = until.saturating_duration_since(Instant::now());
-        match poll(&mut [PollFd::new(&fd, PollFlags::OUT)], Some(&timespec(left))) {
+        match poll(&mut [PollFd::new(&fd, PollFlags::OUT)], Some(&timespec(left.min(WANTED_LOOK))))
+        {
+            Ok(0) if left > WANTED_LOOK && is_wanted() => {}
             Ok(0) => return Err(io::ErrorKind::TimedOut.into()),
             Ok(_) => break,
             Err(Errno::INTR) => {}

@@ -131,7 +131,9 @@ fn run(
         daemon::tell_starter();
     }
     let mut workers = Workers { idle: reactors, running: Vec::new() };
-    let has_loaded = load_unless_ended(&server, &signalled, &mut workers, supervisor)?;
+    let mut voter = None;
+    let has_loaded =
+        load_unless_ended(&server, &signalled, (&mut workers, &mut voter), supervisor)?;
     let mut bus = None;
     if has_loaded {
         regions::begin(&*server)?;
@@ -139,7 +141,7 @@ fn run(
         bus = server
             .cluster
             .is_on()
-            .then(|| cluster::bus::start(&(Arc::clone(&server) as _)))
+            .then(|| cluster::bus::start(&(Arc::clone(&server) as _), voter))
             .transpose()?;
 
         lifecycle::begin(&(Arc::clone(&server) as _))
@@ -360,11 +362,11 @@ fn keep_running(
 /// Loads in a thread of its own: whoever wants the server to end meanwhile need not wait, since nothing is to be saved
 /// yet. False if it is to end; the thread ends with the process then.
 ///
-/// The workers are started early, to answer `-LOADING`, only if there is a data file and it takes a while to load.
+/// Only if there is a data file and it takes a while to load are the workers started early, to answer `-LOADING`, and the bus, to vote.
 fn load_unless_ended(
     server: &Arc<Server>,
     signalled: &AtomicUsize,
-    workers: &mut Workers,
+    (workers, voter): (&mut Workers, &mut Option<cluster::bus::Voter>),
     supervisor: Supervisor,
 ) -> Result<bool, String> {
     const LOOK: Duration = Duration::from_millis(100);
@@ -394,6 +396,9 @@ fn load_unless_ended(
         if has_files {
             report_work(server, supervisor, &mut shown);
             shutdown::review_drain(server);
+            if server.cluster.is_on() && workers.running.is_empty() {
+                *voter = cluster::bus::start_voter(&(Arc::clone(server) as _));
+            }
             workers.start(server)?;
         }
     }

@@ -135,9 +135,15 @@ impl Server {
 
     /// Waits until the process exits, runs the same command with the same files again, and waits until it serves.
     pub fn start_again(&mut self) -> io::Result<()> {
+        self.launch_again()?;
+        self.wait_until_serving()
+    }
+
+    /// The same, but it returns as soon as the new process runs.
+    pub fn launch_again(&mut self) -> io::Result<()> {
         self.wait()?;
         self.child = spawn(&mut self.command)?;
-        self.wait_until_serving()
+        Ok(())
     }
 
     /// Waits until the process exits, and returns its exit code. `None` means that a signal ended it.

@@ -178,6 +178,7 @@ pub const CI: Tier = Tier {
                     "LARDER_SIM_FIRST=20 LARDER_SIM_SEEDS=180 test --lib -- \
                  clusters_survive_random_faults failover_keeps_its_promises",
                 ),
+                Cargo("LARDER_SIM_FIRST=8 LARDER_SIM_SEEDS=30 test --lib -- loading_voters_break unequal_timeouts_give"),
                 Cargo("test --lib -- --ignored sim::large::a_large_cluster every_broken_variant_of_failover"),
             ],
         )

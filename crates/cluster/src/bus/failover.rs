@@ -7,8 +7,11 @@
 //! | 10..18 | Its offset |
 //! | 18..26 | The number of its roster, or 0 |
 //! | 26..34 | A digest of that roster |
+//! | 34..42 | Its grant in milliseconds, since 0.7 |
 //!
 //! Later versions may append fields.
+
+use std::num::NonZeroU64;
 
 use crate::replication::{Era, Version};
 
@@ -36,6 +39,8 @@ pub struct FailoverNotice {
     pub withholds_lease: bool,
     /// The number of its roster, and a digest of the content.
     pub roster: (u64, u64),
+    /// For how long it accepts no successor after an answer.
+    pub grant_ms: Option<NonZeroU64>,
 }
 
 impl FailoverNotice {
@@ -50,14 +55,15 @@ impl FailoverNotice {
         ];
         let flags = bits.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (bit, _)| all | bit);
         let (era, offset) = self.version.map_or((0, 0), |it| (it.era.0, it.offset));
-        let words = [era, offset, self.roster.0, self.roster.1].map(u64::to_be_bytes);
+        let grant = self.grant_ms.map_or(0, NonZeroU64::get);
+        let words = [era, offset, self.roster.0, self.roster.1, grant].map(u64::to_be_bytes);
         [&flags.to_be_bytes()[..], words.as_flattened()].concat()
     }
 
     pub(super) fn decode(payload: &[u8]) -> Option<FailoverNotice> {
         let (flags, rest) = payload.split_first_chunk()?;
-        let [era, offset, number, digest] =
-            rest.as_chunks().0.first_chunk()?.map(u64::from_be_bytes);
+        let (known, later) = rest.as_chunks().0.split_first_chunk()?;
+        let [era, offset, number, digest] = known.map(u64::from_be_bytes);
         let has = |bit: u16| u16::from_be_bytes(*flags) & bit != 0;
         Some(FailoverNotice {
             version: has(HAS_VERSION).then_some(Version { era: Era(era), offset }),
@@ -67,6 +73,7 @@ impl FailoverNotice {
             has_released_lease: has(HAS_RELEASED_LEASE),
             withholds_lease: has(WITHHOLDS_LEASE),
             roster: (number, digest),
+            grant_ms: later.first().and_then(|word| NonZeroU64::new(u64::from_be_bytes(*word))),
         })
     }
 }

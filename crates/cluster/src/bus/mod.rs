@@ -109,13 +109,13 @@ pub mod status {
     pub const ELIGIBLE: u8 = 4;
     /// A replica that has more data than its primary restarted with.
     pub const AHEAD: u8 = 8;
-    /// A primary that has restarted and does not serve yet.
+    /// A primary that has restarted and does not serve yet, or a replica that only votes because it is loading its data.
     pub const RECOVERING: u8 = 16;
     /// A primary that has accepted a write since it started.
     pub const WRITTEN: u8 = 32;
     /// A primary that asks to be replaced.
     pub const RESIGNING: u8 = 64;
-    /// The sender is shutting down.
+    /// The sender is shutting down or loading, and so takes no role.
     pub const ENDING: u8 = 128;
 }
 
@@ -238,6 +238,14 @@ pub struct Header {
     pub roster: Stamp,
     /// The summary of the sender's settings, in such bytes too.
     pub settings: SettingsSummary,
+}
+
+impl Header {
+    /// Whether the sender only votes, because it is loading its data.
+    #[must_use]
+    pub const fn is_loading(&self) -> bool {
+        self.replica_of.is_some() && self.status & status::RECOVERING != 0
+    }
 }
 
 /// The text of an address, held in place: a heartbeat of a large cluster has hundreds.

@@ -28,6 +28,8 @@ impl Core {
     pub(super) fn abstention(&self) -> Option<Abstention> {
         if self.settings.replica_no_failover {
             Some(Abstention::Forbidden)
+        } else if self.is_loading() {
+            Some(Abstention::Loading)
         } else if self.ending {
             Some(Abstention::ShuttingDown)
         } else if self.data.cannot_save {
@@ -68,6 +70,7 @@ impl Core {
                  could not run a write of its primary. CLUSTER FAILOVER FORCE promotes this replica anyway"
             }
             Abstention::ShuttingDown => "this replica is shutting down",
+            Abstention::Loading => "this replica is loading its data",
             Abstention::OldData => {
                 "this replica has not been in sync with its primary since it started, or not within the time that \
                  cluster-replica-validity-factor allows. Start the primary, or accept the old data with CLUSTER FAILOVER FORCE"

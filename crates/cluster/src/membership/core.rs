@@ -12,7 +12,7 @@ use super::election::{Abstention, Election};
 use super::event::{Command, DataReport, Event, LinkId};
 use super::faults::Faults;
 use super::following::{Following, Lag};
-use super::keeping::{Keeping, Revival};
+use super::keeping::{Keeping, Loading, Revival};
 use super::links::Links;
 use super::manual_failover::{Handover, ManualFailover};
 use super::members::Members;
@@ -105,7 +105,7 @@ pub struct Core {
     /// Why this replica does not stand for election, and when that was logged.
     pub(super) abstained: Option<(Abstention, Millis)>,
     pub(super) manual: ManualFailover,
-    /// The server is shutting down.
+    /// The server is shutting down or loading, and so takes no role.
     pub(super) ending: bool,
     pub(super) handover: Option<Handover>,
     pub(super) following: Following,
@@ -129,6 +129,8 @@ pub struct Core {
     pub(super) disk: Disk,
     pub(super) deferred: Deferred,
     pub(super) revival: Revival,
+    /// Set if this core only votes, while the data is being loaded.
+    pub(super) loading: Option<Loading>,
 }
 
 impl Core {
@@ -138,6 +140,16 @@ impl Core {
             Some(text) => NodesConf::parse(text)?,
             None => None,
         };
+        Ok(Core::begin(settings, start, conf, now, false))
+    }
+
+    pub(super) fn begin(
+        settings: Settings,
+        start: Start,
+        conf: Option<NodesConf>,
+        now: Millis,
+        is_loading: bool,
+    ) -> Core {
         let mut rng = Rng::new(start.seed);
         let my_id = NodeId::random(&mut rng);
         let mut core = Core {
@@ -161,7 +173,7 @@ impl Core {
             candidate_since: None,
             abstained: None,
             manual: ManualFailover::default(),
-            ending: false,
+            ending: is_loading,
             handover: None,
             following: Following::default(),
             lag: Lag::default(),
@@ -180,7 +192,10 @@ impl Core {
             disk: Disk::default(),
             deferred: Deferred::default(),
             revival: Revival::new(now),
+            loading: is_loading.then(Loading::default),
         };
+        let grant = conf.as_ref().and_then(|conf| conf.grant_ms);
+        core.resume_grants(grant.map(|ms| Timers::new(ms).grant()));
         let saved = conf.as_ref().and_then(|conf| conf.roster.clone());
         match conf {
             Some(conf) => core.restore(conf),
@@ -203,7 +218,7 @@ impl Core {
         core.begin_recovery();
         core.resume_following();
         core.settle();
-        Ok(core)
+        core
     }
 
     /// Takes an event in. Execute what [`Core::poll`] returns afterwards.
@@ -218,6 +233,7 @@ impl Core {
                 let timeout = self.timeout();
                 self.settings = *settings;
                 self.keep_leases(timeout);
+                self.change_grant();
                 self.announce_settings();
             }
             Event::Resolved(host, addresses) => self.seed_resolved(&host, &addresses),

@@ -58,6 +58,7 @@ pub(super) struct Election {
 pub(super) enum Abstention {
     Forbidden,
     ShuttingDown,
+    Loading,
     OldData,
     NoData,
     NotMember,

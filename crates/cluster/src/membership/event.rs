@@ -183,6 +183,14 @@ pub struct DataReport {
     pub cannot_save: bool,
 }
 
+impl DataReport {
+    /// The report for [`Core::while_loading`](super::Core::while_loading). Any slot may turn out to have keys.
+    #[must_use]
+    pub fn while_loading(cannot_save: bool) -> DataReport {
+        DataReport { slots_with_keys: SlotSet::all(), cannot_save, ..DataReport::default() }
+    }
+}
+
 /// A subcommand of CLUSTER that changes something. Node ids are as the user typed them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {

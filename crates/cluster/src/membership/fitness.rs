@@ -106,7 +106,9 @@ impl Core {
 
     /// Whether this replica is known to have been in sync when its shard last served.
     pub(super) fn was_in_sync(&self) -> bool {
-        self.members.me.is_replica() && (self.has_recent_data() || self.may_revive_shard())
+        self.members.me.is_replica()
+            && !self.is_loading()
+            && (self.has_recent_data() || self.may_revive_shard())
     }
 
     /// Whether this replica's copy is new enough to lead without an operator's consent. A copy that is at least as new as one that

@@ -59,6 +59,7 @@ impl Core {
             (
                 status::RECOVERING,
                 self.is_recovering()
+                    || self.is_loading()
                     || (self.keeping.orders.is_gated && self.keeping.orders.term == 0),
             ),
             (status::WRITTEN, self.data.written),

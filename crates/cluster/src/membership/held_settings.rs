@@ -35,7 +35,7 @@ impl Core {
         self.members.others().filter(is_known).map(|node| SettingsPeer {
             id: node.id,
             is_voter: node.is_voter(),
-            is_reachable: node.is_ok() && self.is_linked(node),
+            is_reachable: node.is_ok() && self.is_linked(node) && !node.is_loading(),
             primary: node.primary().and_then(|key| self.members.get(key)).map(|node| node.id),
             summary: node.settings_summary,
         })
@@ -51,6 +51,7 @@ impl Core {
     pub(super) fn summary_received(&mut self, key: NodeKey, header: &Header) {
         let summary = Some(header.settings);
         if self.members.get(key).is_some_and(|node| node.settings_summary != summary)
+            && !header.is_loading()
             && let Some(node) = self.members.get_linked_mut(key)
         {
             node.settings_summary = summary;

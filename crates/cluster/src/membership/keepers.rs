@@ -26,8 +26,10 @@ use crate::slot_import::render_slots;
 impl Core {
     /// At the start, once nodes.conf is restored.
     pub(super) fn start_agent(&mut self, saved: Option<Saved>, seed: u64) {
-        let agent = Agent::new(self.my_id(), saved, self.data.loaded, self.facts(), seed);
-        self.keeping.agent = agent;
+        self.keeping.agent = match self.is_loading() {
+            true => Agent::while_loading(self.my_id(), saved, self.facts(), seed),
+            false => Agent::new(self.my_id(), saved, self.data.loaded, self.facts(), seed),
+        };
         self.keeping.note_applied();
         if let Some(roster) = self.keeping.agent.roster().cloned() {
             self.appoint_keepers(&roster);
@@ -61,7 +63,10 @@ impl Core {
             history: self.data.history,
             syncs: self.data.syncs,
             has_aof: self.data.has_aof,
-            is_fit: !self.is_cut_off() && !self.is_recovering(),
+            // A member that is loading will report its offset, so the wait for a silent one has not begun.
+            is_fit: !self.is_cut_off()
+                && !self.is_recovering()
+                && !(self.keeping.agent.is_comparing() && self.has_loading_copy()),
             may_stand: !self.settings.replica_no_failover && !self.ending && !self.data.cannot_save,
             ungranted: self.ungranted_primaries(),
             request: self.has_keepers().then(|| self.request()).flatten(),

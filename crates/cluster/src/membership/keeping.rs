@@ -9,6 +9,7 @@ use super::action::CommandError;
 use super::event::Command;
 use crate::SlotSet;
 use crate::node_id::NodeId;
+use crate::replication::Version;
 use crate::roster::{Agent, Facts, Mode, Orders, Request, Roster};
 
 #[derive(Clone, Debug)]
@@ -26,6 +27,16 @@ pub(super) struct Keeping {
     pub chore: Option<Request>,
     /// The mode that this node restores after its rescue.
     pub rescued_mode: Option<Mode>,
+    /// At the last review, or according to nodes.conf, all members knew what a loading node is.
+    pub knew_loading: bool,
+}
+
+/// What the module `loading` remembers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Loading {
+    /// The first version that this node has heard from its primary.
+    pub primary_version: Option<Version>,
+    pub has_stopped: bool,
 }
 
 /// A command that waits for the keepers.
@@ -50,6 +61,7 @@ impl Keeping {
             pending: Vec::new(),
             chore: None,
             rescued_mode: None,
+            knew_loading: false,
         }
     }
 

@@ -36,6 +36,7 @@ impl Core {
         let lease = |voter: &Node| {
             let full =
                 self.lease_from(voter).saturating_add(self.timers().lease() - self.timeout());
+            let full = full.min(self.granted_until(voter));
             if is_short { full.min(Core::short_lease_from(voter)) } else { full }
         };
         let mut leases: Vec<Millis> = voters.map(lease).collect();
@@ -77,6 +78,7 @@ impl Core {
     /// A node has answered, without an objection, a ping that was sent at `asked` or later.
     pub(super) fn renew_lease(&mut self, key: NodeKey, asked: Millis) {
         let asked = self.availability.rejoining_since().map_or(asked, |since| asked.max(since));
+        self.take_grant(key, asked);
         let Some(node) = self.members.get_linked_mut(key) else { return };
         let answered = node.answered.map_or(asked, |before| before.max(asked));
         node.answered = Some(answered);
@@ -84,7 +86,8 @@ impl Core {
         node.links_lost = unanswered.map(|(first, last)| (first.max(asked), last));
         node.lost_as_replica &= unanswered.is_some();
         // A late answer gives a lease that would run out before the next regular ping.
-        let is_late = self.pings_everybody() && self.since(answered) > self.timeout() / 2;
+        let is_late =
+            self.pings_everybody() && self.since(answered) > self.ping_timers().timeout() / 2;
         // The others close their links to a paused primary, which learns that only after it has sent its first pings.
         if is_late || unanswered.is_some() && self.is_on_short_lease() {
             self.send_ping(key, Kind::Ping);
@@ -136,7 +139,7 @@ impl Core {
     pub(super) fn lacks_majority(&self) -> bool {
         let answers = |node: &&Node| {
             node.key == self.members.me.key
-                || node.ping_sent.is_none_or(|at| self.since(at) <= self.timers().lease())
+                || node.ping_sent.is_none_or(|at| self.since(at) <= self.ping_timers().lease())
         };
         self.own_keepers().next().is_some()
             && self.own_keepers().filter(answers).count() < self.lease_quorum()
@@ -217,7 +220,7 @@ impl Core {
         primary.key == self.members.me.key
             || is_of_earlier_release
             || has_ended
-            || primary.granted.is_none_or(|at| self.since(at) > self.timers().grant())
+            || primary.granted.is_none_or(|at| self.since(at) > self.honoured_grant())
             || flaws::has(Flaw::SuccessorIgnoresLease)
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! 1. Load the data first. Then make the core with the text of nodes.conf (if there is one), the options, a first
 //!    [`DataReport`] and a random seed: `Core::new(settings, start, now)`. Open the bus port only then. A core that finds
-//!    its slots in nodes.conf hands them to a replica that has more data.
+//!    its slots in nodes.conf hands them to a replica that has more data. During the load, [`Core::while_loading`] can vote.
 //! 2. Pass each [`Event`] to `core.handle(now, event)`, then execute what `core.poll()` returns until it is `None`, **strictly
 //!    in order**: an awaited [`Action::Persist`] must be on disk before the actions behind it begin.
 //! 3. `now` is the wall clock of the start plus the time since by a clock that never jumps and goes on while the machine
@@ -41,6 +41,7 @@ mod faults;
 mod fitness;
 mod following;
 mod gossip;
+mod grants;
 mod handover;
 mod heartbeat;
 mod held_settings;
@@ -50,6 +51,7 @@ mod keeping;
 mod lag;
 mod lease;
 mod links;
+mod loading;
 mod log_phrases;
 mod manual_failover;
 mod members;
@@ -95,7 +97,7 @@ pub use keeping::RosterStatus;
 pub use query::{Asker, Query, Value};
 pub use recovery::NotReady;
 pub use send_queue::{CONTROL_BYTES_MAX, QueueFull, SendQueue};
-pub use services::{Contact, Voters};
+pub use services::{Contact, PrimaryStatus, Voters};
 pub use settings::{EndpointType, NoLossSettings, Seed, Settings, UpkeepSettings};
 
 /// Longest time between two ticks, in milliseconds.

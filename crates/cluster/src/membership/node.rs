@@ -41,6 +41,13 @@ pub(super) enum Health {
     Failed(Millis),
 }
 
+/// What a voter's last answer has promised.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Grant {
+    pub ms: i64,
+    pub lease_ends: Millis,
+}
+
 /// A node. What each message looks up for all the nodes that it tells of comes first, in three lines of the processor's cache: a
 /// cluster of a thousand does little else.
 #[derive(Clone, Debug)]
@@ -94,6 +101,8 @@ pub(super) struct Node {
     pub replica_offset: Option<u64>,
     /// When the last ping was sent that it answered without regarding this node as failed.
     pub answered: Option<Millis>,
+    /// The grant that it stated in that answer.
+    pub grant: Option<Grant>,
     /// When this node last answered its ping. `None` if it has released the lease from that answer.
     pub granted: Option<Millis>,
     /// Since when it reports that it lacks a majority.
@@ -168,6 +177,7 @@ impl Node {
             offset: None,
             replica_offset: None,
             answered: None,
+            grant: None,
             // An earlier process of this node may have answered it.
             granted: Some(now),
             without_majority: None,
@@ -248,6 +258,16 @@ impl Node {
         self.status & bit != 0
     }
 
+    /// Whether it only votes, because it is loading its data.
+    pub const fn is_loading(&self) -> bool {
+        self.peer_flags & flags::REPLICA != 0 && self.reports(status::RECOVERING)
+    }
+
+    /// Whether it runs 0.7 or later, if its heartbeats have shown that.
+    pub fn knows_loading(&self) -> Option<bool> {
+        self.upkeep.map(|_| self.failover.is_some_and(|it| it.grant_ms.is_some()))
+    }
+
     /// Whether this replica would stand for election, as far as that is known.
     pub const fn may_stand(&self) -> bool {
         !self.no_failover && (!self.reports(status::PRESENT) || self.reports(status::ELIGIBLE))
@@ -309,7 +329,7 @@ impl Node {
             ports: self.ports(settings),
             client_ports: self.client_ports(settings),
             is_replica: self.is_replica(),
-            is_failed: self.is_failed(),
+            is_failed: self.is_failed() || self.is_loading(),
             zone: self.about.zone.clone(),
             machine: self.about.machine.clone(),
             hostname: self.about.hostname.clone(),

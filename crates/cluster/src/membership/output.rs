@@ -170,6 +170,7 @@ impl Core {
         }
         self.publish_orders(false);
         self.output.ready.extend(self.output.pending.drain(..));
+        self.restrict_actions();
     }
 
     /// Whether the actions of the present event must wait for nodes.conf.

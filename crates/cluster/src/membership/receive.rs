@@ -111,6 +111,7 @@ impl Core {
             // A restarted node hears it again before it serves; a vote is saved for itself.
             self.save_soon();
         }
+        let was_loading = self.members.get(key).is_some_and(Node::is_loading);
         self.members.take_status(key, header);
         self.summary_received(key, header);
         let Some(node) = self.members.get(key) else { return };
@@ -131,6 +132,10 @@ impl Core {
                 node.config_epoch = header.config_epoch;
                 self.save_soon();
             }
+        }
+        if was_loading != header.is_loading() && self.members.get_mut(key).is_some() {
+            self.output.nodes_changed = true;
+            self.push(Action::SettingsSummaryChanged);
         }
         if releases_pause {
             self.pause_released(key);
@@ -214,7 +219,9 @@ impl Core {
             if let Some(key) = sender {
                 self.correct_before_answer(link, key, header);
             }
-            self.send_pong(link);
+            if !self.withholds_answer(header) {
+                self.send_pong(link);
+            }
         }
         if let LinkId::Outbound(_) = link {
             sender = self.outbound_peer(link, sender, header);

@@ -82,7 +82,7 @@ impl Core {
         }
     }
 
-    /// Forgets a failed node whose name now belongs to exactly one member of a shard. Any member does this, because the primary
+    /// Forgets a failed node whose name now belongs to exactly one member of a shard, or to a witness. Any member does this, because the primary
     /// that invited the new node may have restarted since.
     fn forget_namesakes(&mut self) {
         if !self.has_seeds() || !self.members.others().any(is_vacated) {
@@ -94,7 +94,12 @@ impl Core {
         }
         let replaced = self.members.others().filter(|node| is_vacated(node)).find_map(|old| {
             let [new] = bearers.get(&Some(name_of(old)?))?.as_slice() else { return None };
-            let is_member = !new.slots.is_empty() || new.reports(status::REPLICATING);
+            // A witness has no shard to wait for, which only a primary knows for sure.
+            let has_no_shard = self.members.me.owns_slots() && self.shard_primary(old).is_none();
+            let is_witness = new.is_ok() && new.upkeep.is_some_and(|it| !it.seeks_shard);
+            let is_member = !new.slots.is_empty()
+                || new.reports(status::REPLICATING)
+                || has_no_shard && is_witness;
             let is_other = new.key != self.members.me.key;
             (is_member && is_other).then(|| (old.key, old.title(), new.title()))
         });

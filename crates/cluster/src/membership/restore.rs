@@ -46,6 +46,8 @@ impl Core {
             rescued_mode: self.keeping.rescued_mode,
             roster: self.keeping.agent.saved().cloned(),
             in_sync: self.revival.in_sync.keys().copied().collect(),
+            grant_ms: self.has_keepers().then(|| self.availability.grants.longest.unsigned_abs()),
+            may_vote_while_loading: self.may_vote_while_loading(),
             skipped: Vec::new(),
         }
     }
@@ -128,6 +130,7 @@ impl Core {
         self.upkeep.removals.removed = conf.removed_nodes.into();
         self.upkeep.removals.places = conf.removed_places.into();
         self.keeping.rescued_mode = conf.rescued_mode;
+        self.keeping.knew_loading = conf.may_vote_while_loading;
         self.departed.slots = conf.departed;
         self.departed.grown = Some(self.now);
         if self.members.others().next().is_none() {

@@ -27,7 +27,7 @@ impl Core {
             }
         } else if self.ticks.is_multiple_of(REVIEW_TICKS) {
             self.review_in_sync();
-            if self.members.me.keeper == Some(true) {
+            if self.members.me.keeper == Some(true) && !self.is_loading() {
                 self.vouch();
             }
         }
@@ -51,7 +51,8 @@ impl Core {
                 true => self.is_recovering() || self.lacks_majority(),
                 false => primary.reports(status::RECOVERING) || primary.without_majority.is_some(),
             };
-            let is_idle = has_all || is_stopped;
+            let is_idle =
+                has_all || is_stopped || node.key == me && self.has_missed_nothing(primary);
             let is_outdated =
                 heard(primary).is_some_and(|at| at.since(last) > self.timers().out_of_sync());
             (!is_outdated || is_idle && listed.is_some()).then_some((node.id, last))
@@ -103,7 +104,9 @@ impl Core {
         let Health::Failed(failed) = primary.health else { return false };
         let is_loading = !self.is_in_contact(primary)
             && self.data.primary_reached.is_some_and(|at| self.since(at) < LOAD_SIGN_MS_MIN);
-        let is_back = |node: &Node| node.key == self.members.me.key || self.is_reached(node);
+        let is_back = |node: &Node| {
+            node.key == self.members.me.key || self.is_reached(node) && !node.is_loading()
+        };
         let is_complete = !is_loading && self.members.replicas_of(primary.key).all(is_back);
         self.since(self.revival.started) >= self.timeout()
             && (is_complete || self.since(failed) >= self.timers().revival())

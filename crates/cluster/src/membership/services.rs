@@ -1,5 +1,7 @@
 //! What the reader and Sentinel ports need from the bus: each node's further ports, and which replicas are fit to be read.
 
+use std::num::NonZeroU64;
+
 use super::core::Core;
 use super::node::{Health, Node, NodeKey};
 use crate::bus::{Extensions, FailoverNotice, ServiceNotice, status};
@@ -23,6 +25,15 @@ pub struct Contact {
     pub config_epoch: u64,
     /// It is this node, or this node has a connection to it.
     pub is_linked: bool,
+}
+
+/// What the bus knows about a replica's primary.
+#[derive(Clone, Copy, Debug)]
+pub struct PrimaryStatus {
+    /// A majority agrees that it has failed.
+    pub has_failed: bool,
+    /// Its replication offset, if its heartbeats arrive.
+    pub offset: Option<u64>,
 }
 
 /// The nodes that decide a failover: the keepers, or else the primaries with slots.
@@ -49,6 +60,15 @@ impl Core {
             config_epoch: node.config_epoch,
             is_linked: id == self.my_id() || self.is_linked(node),
         })
+    }
+
+    /// `None` unless this node is a replica.
+    #[must_use]
+    pub fn primary_status(&self) -> Option<PrimaryStatus> {
+        let primary = self.followed_node()?;
+        let is_heard = primary.is_ok() && self.is_in_contact(primary);
+        let offset = primary.offset.filter(|_| is_heard);
+        Some(PrimaryStatus { has_failed: primary.is_failed(), offset })
     }
 
     /// Counts the voters.
@@ -114,6 +134,7 @@ impl Core {
             has_released_lease: self.availability.has_released_lease,
             withholds_lease: false,
             roster: self.keeping.fingerprint,
+            grant_ms: NonZeroU64::new(self.availability.grants.stated.unsigned_abs()),
         }
     }
 
@@ -141,10 +162,19 @@ impl Core {
         let kept = known
             .filter(|_| is_withheld)
             .map(|it| FailoverNotice { version: it.version, ..FailoverNotice::default() });
+        let is_loading = node.is_loading();
         let notice = about.failover.take().or(kept).map(|mut notice| {
+            // A loading node cannot know its version yet. The keepers' lists go by its last one, as for a node that is away.
+            notice.version =
+                notice.version.or(known.filter(|_| is_loading).and_then(|it| it.version));
             notice.withholds_lease |= !is_answer && known.is_some_and(|it| it.withholds_lease);
             notice
         });
+        let is_current_release = notice.is_some_and(|it| it.grant_ms.is_some());
+        if about.upkeep.is_some() && node.knows_loading().unwrap_or(true) != is_current_release {
+            // nodes.conf says whether this node may vote during its next load.
+            self.save_soon();
+        }
         self.members.take_failover_notice(key, notice, self.now);
     }
 

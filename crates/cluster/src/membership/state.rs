@@ -35,6 +35,20 @@ pub(super) struct Availability {
     pub served_at: Option<Millis>,
     /// Set as long as this node is the primary that it was at its start.
     pub recovery: Option<Recovery>,
+    pub grants: Grants,
+}
+
+/// What the module `grants` remembers, in milliseconds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Grants {
+    /// The grant that this node's answers state.
+    pub stated: i64,
+    /// The longest of its grants that may be running. It is saved.
+    pub longest: i64,
+    /// The moment and the tick at which its node timeout last changed.
+    pub changed: (Millis, u64),
+    /// The shortest grant that a voter gives this node.
+    pub shortest: i64,
 }
 
 /// What a primary started with, and how far it has compared that with its replicas.
@@ -63,7 +77,7 @@ pub(super) enum RecoveryStage {
 }
 
 impl Availability {
-    pub const fn new(now: Millis) -> Availability {
+    pub fn new(now: Millis) -> Availability {
         Availability {
             state: ClusterState::Down(DownReason::Starting),
             rejoining: Some((now, DownReason::Starting)),
@@ -72,6 +86,7 @@ impl Availability {
             has_released_lease: false,
             served_at: None,
             recovery: None,
+            grants: Grants::default(),
         }
     }
 
@@ -218,8 +233,10 @@ impl Core {
             > match replica.health {
                 _ if replica.no_failover => FAILED_NODE_MS,
                 Health::Failed(at) if at <= recovery.started => FAILED_NODE_MS,
-                Health::Failed(_) | Health::Suspected => self.replica_wait_ms().max(FAILED_NODE_MS),
-                Health::Ok => self.recovery_wait_ms(),
+                Health::Ok if !replica.is_loading() => self.recovery_wait_ms(),
+                Health::Failed(_) | Health::Suspected | Health::Ok => {
+                    self.replica_wait_ms().max(FAILED_NODE_MS)
+                }
             }
     }
 

@@ -19,6 +19,7 @@ impl Core {
     pub(super) fn tick(&mut self) {
         self.ticks += 1;
         self.last_tick = self.now;
+        self.tick_grants();
         let spans = (self.timeout(), self.ping_interval());
         if std::mem::replace(&mut self.turns_by, spans) != spans {
             self.members.all_in_turn();
@@ -164,7 +165,7 @@ impl Core {
         if let Ok(wanted @ 1..) = i64::try_from(self.settings.ping_interval_ms) {
             return wanted;
         }
-        if self.is_small() { self.timers().ping() } else { self.timeout() / 2 }
+        if self.is_small() { self.ping_timers().ping() } else { self.timeout() / 2 }
     }
 
     fn ping_nodes(&mut self, due: &[NodeKey]) {

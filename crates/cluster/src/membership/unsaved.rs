@@ -111,7 +111,8 @@ impl Core {
         let is_opposed = node.owns_slots() && !node.is_ok()
             || self.keeping.agent.update_for(header.roster).is_some()
             || self.keeping.agent.deposes(node.id)
-            || compares_data;
+            || compares_data
+            || self.withholds_answer(header);
         let is_member = node.key != me.key && !node.handshake;
         (is_member && (header.replica_of.is_some() || !is_opposed)).then_some(node.key)
     }

@@ -13,6 +13,7 @@ impl Core {
         self.search_seeds();
         self.end_old_inquiries();
         if self.is_review_due() {
+            self.keeping.knew_loading = self.may_vote_while_loading();
             self.review_roster();
             self.review_rescue();
             self.review_removals();

@@ -267,6 +267,14 @@ impl Link {
         Ok(())
     }
 
+    /// Like [`Link::received`] in the phase `Streaming`, for bytes that the driver has read into its own input. It gets an empty
+    /// [`Output::Stream`] in their place.
+    pub fn received_in_place(&mut self, now: Millis, len: usize) {
+        assert_eq!(self.phase, Phase::Streaming, "other bytes must be parsed here");
+        (self.heard, self.offset) = (now, self.offset.plus(len as u64));
+        self.outputs.push_back(Output::Stream(Vec::new()));
+    }
+
     /// The snapshot was taken over (or why not); the stream begins.
     ///
     /// # Errors

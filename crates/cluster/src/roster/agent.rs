@@ -74,6 +74,8 @@ pub struct Agent {
     /// Set after a crash, until this member knows that its files lack nothing that another member has.
     comparison: Option<Comparison>,
     moves: Moves,
+    /// This node is loading its data, so it acts only as a keeper.
+    is_loading: bool,
     orders: Orders,
     outputs: VecDeque<Output>,
 }
@@ -107,7 +109,20 @@ impl Agent {
         if let Some(loaded) = loaded {
             saved.life.note_history(loaded.id);
         }
-        let mut agent = Agent {
+        let mut agent = Agent { comparison, ..Agent::with_state(me, saved, facts, rng) };
+        agent.take_role(false);
+        agent
+    }
+
+    /// The agent of a replica that is loading its data. It leaves its life as it is, for the next agent to judge.
+    #[must_use]
+    pub fn while_loading(me: NodeId, saved: Option<Saved>, facts: Facts, seed: u64) -> Agent {
+        let agent = Agent::with_state(me, saved.unwrap_or_default(), facts, Rng::new(seed));
+        Agent { is_loading: true, ..agent }
+    }
+
+    fn with_state(me: NodeId, saved: Saved, facts: Facts, mut rng: Rng) -> Agent {
+        Agent {
             me,
             process: rng.next_u64(),
             rng,
@@ -120,13 +135,12 @@ impl Agent {
             founding: Founding::default(),
             leading: None,
             standing: None,
-            comparison,
+            comparison: None,
             moves: Moves::default(),
+            is_loading: false,
             orders: Orders::default(),
             outputs: VecDeque::new(),
-        };
-        agent.take_role(false);
-        agent
+        }
     }
 
     /// Time has passed, or the node has changed.
@@ -137,6 +151,9 @@ impl Agent {
         if has_left {
             self.renew_life();
             self.take_role(false);
+        }
+        if self.is_loading {
+            return self.advance_deciding();
         }
         self.review_life();
         self.advance_founding();
@@ -170,6 +187,8 @@ impl Agent {
             Message::Unbind { founding } => self.unbind(founding),
             Message::Behind | Message::Bind { .. } | Message::WasInSync { .. } => {}
             _ if self.roster().is_none_or(|own| own.founding != theirs.founding) => {}
+            // An echo or an offset would speak for data that has not been judged yet.
+            Message::Beat { .. } | Message::Standing { .. } if self.is_loading => {}
             Message::Beat { term, sent, resigns } => self.beat_heard(from, term, sent, resigns),
             Message::Echo { term, sent, life } => {
                 self.echo_heard(Member { node: from, life }, term, sent);
@@ -418,7 +437,8 @@ impl Agent {
             self.comparison = None;
             self.lead(entry, was_serving);
         }
-        let term = entry.map(|entry| entry.term).filter(|_| self.leading.is_none());
+        let term =
+            entry.map(|entry| entry.term).filter(|_| self.leading.is_none() && !self.is_loading);
         if self.standing.as_ref().map(|standing| standing.term) != term {
             self.standing = term.map(|term| Standing::new(term, self.awake));
         }

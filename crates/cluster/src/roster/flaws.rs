@@ -46,6 +46,9 @@ pub(crate) enum Flaw {
     AbandonedProposalLingers,
     EqualNumbersMeanEqualRosters,
     FailureOutlastsReturn,
+    LeaseIgnoresGrant,
+    GrantIsForgotten,
+    LoadingNodeConfirmsRestart,
 }
 
 #[cfg(test)]

@@ -2,11 +2,11 @@
 //! wants done, in its order. It judges nothing itself.
 
 mod saving;
+mod starting;
 
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::SyncSender;
@@ -15,13 +15,14 @@ use std::time::Duration;
 
 use larder_base::time::Millis;
 use larder_cluster::membership::{
-    Action, Command, Core, Event, Frame, Lane, LinkId, LogLevel, SendQueue, Start,
+    Action, Command, Core, Event, Frame, Lane, LinkId, LogLevel, SendQueue,
 };
 use larder_net::{
-    AcceptError, Interest, Listener, Mailbox, PeerAddr, Reactor, ReadOutcome, Stream, TlsConfig,
-    Token, Wait, WriteOutcome,
+    AcceptError, Interest, Listener, PeerAddr, Reactor, ReadOutcome, Stream, TlsConfig, Token,
+    Wait, WriteOutcome,
 };
 use larder_protocol::reply::Reply;
+use parking_lot::Mutex;
 
 use super::conf_file::ConfFile;
 use super::disk::{hold_pops, release_replies};
@@ -32,8 +33,7 @@ use super::next_table::NextTable;
 use super::outbox::Published;
 use super::reporting::report;
 use super::resolver::{Attempt, Resolver};
-use super::settings::{port, settings};
-use super::{Request, held_settings, no_loss, slot_import, slots};
+use super::{Cluster, Request, held_settings, no_loss, slot_import, slots};
 use crate::blocking::Waiter;
 use crate::durability::aof_log::wake_waiting;
 use crate::node::worker_messages::WorkerMessage;
@@ -42,7 +42,8 @@ use crate::replication::roles;
 use crate::system::clock::{Instant, now};
 use crate::system::delays::{Passing, stretch};
 use crate::system::log::{notice, warning};
-use crate::system::threads;
+
+pub use starting::{Voter, start, start_voter};
 
 /// Tokens below are listeners.
 const LISTENERS_MAX: u64 = 1 << 10;
@@ -56,6 +57,8 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// See the head of this file.
 pub struct Bus {
     server: Arc<dyn ClusterHost>,
+    /// It drives the core that votes during the load, which the rest of the server does not see.
+    is_voter: bool,
     reactor: Reactor,
     listeners: Vec<Listener>,
     links: HashMap<u64, Link>,
@@ -91,100 +94,16 @@ enum Waiting {
     Thread(SyncSender<Result<String, String>>),
 }
 
-/// Opens the bus and starts its thread, which ends with the server. The data is loaded, and no client is served yet.
-///
-/// # Errors
-/// What to tell the operator.
-pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
-    let config = server.node().config();
-    let (conf, text) = ConfFile::open(PathBuf::from(&config.cluster_config_file))?;
-    let port = port(&config)?;
-    let reactor = Reactor::new().map_err(|error| format!("No event loop: {error}"))?;
-    let mut listeners = Vec::new();
-    for host in &config.bind {
-        let (optional, host) = match host.strip_prefix('-') {
-            Some(host) => (true, host),
-            None => (false, host.as_str()),
-        };
-        match Listener::tcp(host, port, config.tcp_backlog) {
-            Ok(listener) => listeners.push(listener),
-            Err(error) if optional && error.kind() != io::ErrorKind::AddrInUse => {}
-            Err(error) if larder_net::lacks_protocol(&error) => {}
-            Err(error) => {
-                return Err(format!(
-                    "Could not listen on {host} port {port}, the cluster bus: {error}"
-                ));
-            }
-        }
-    }
-    for (token, listener) in (0..).zip(&listeners) {
-        reactor
-            .register(listener, Token(token), Interest::Read)
-            .map_err(|error| format!("Cannot watch the cluster bus: {error}"))?;
-    }
-    let cluster = server.cluster();
-    let saver = cluster.saver.start(conf, PathBuf::from(&config.cluster_config_file));
-    let saver = saver.map_err(|error| format!("No thread for the cluster: {error}"))?;
-    let mut data = report(&**server);
-    data.loaded.take_if(|_| no_loss::has_lost_its_aof(&**server, text.as_deref()));
-    let start = Start { nodes_conf: text, data, ..random_start()? };
-    if let Some(text) = super::settings::priority_warning(&config) {
-        warning(&text);
-    }
-    let mut settings = settings(&config);
-    settings.replica_no_failover |= server
-        .node()
-        .engine
-        .restrictions
-        .has(larder_engine::restrictions::Restriction::Unelectable);
-    let mut core = Core::new(settings, start, cluster.clock()).map_err(|error| {
-        format!(
-            "Unrecoverable error: corrupted cluster config file {}: {error}",
-            config.cluster_config_file
-        )
-    })?;
-    let summary = server.first_settings_summary().encode();
-    core.handle(cluster.clock(), Event::AnnounceSettings { summary, is_urgent: false });
-    // A client that asks before the first turn is told what the node knows already.
-    *cluster.core.lock() = Some(core);
-    let _ = cluster.inbox.set(Mailbox::new(reactor.waker()));
-    let mut bus = Bus {
-        server: Arc::clone(server),
-        resolver: Resolver::new(reactor.waker()),
-        reactor,
-        listeners,
-        links: HashMap::new(),
-        tokens: HashMap::new(),
-        next_token: LISTENERS_MAX,
-        saver,
-        is_saving: false,
-        waiters: HashMap::new(),
-        next_ticket: 0,
-        moves: Moves::default(),
-        queue_max: config.cluster_link_sendbuf_limit,
-        events: Vec::new(),
-        buffer: vec![0; 64 * 1024],
-        left: Vec::new(),
-        gathering: HashSet::new(),
-        refused: None,
-        is_unsaved: false,
-        next_table: NextTable::default(),
-    };
-    bus.obey();
-    held_settings::observe(&**server);
-    notice(&format!("The cluster bus listens on port {port}"));
-    threads::spawn("cluster", move || bus.run())
-        .map_err(|error| format!("No thread for the cluster: {error}"))
-}
-
-fn random_start() -> Result<Start, String> {
-    let mut nonce_key = [0; 32];
-    let seed = getrandom::fill(&mut nonce_key).and_then(|()| getrandom::u64());
-    let seed = seed.map_err(|error| format!("The system gives no randomness: {error}"))?;
-    Ok(Start { seed, nonce_key, ..Start::default() })
-}
-
 impl Bus {
+    fn core<'c>(&self, cluster: &'c Cluster) -> &'c Mutex<Option<Core>> {
+        if self.is_voter { &cluster.voter } else { &cluster.core }
+    }
+
+    fn is_ending(&self) -> bool {
+        self.server.node().is_stopping()
+            || self.is_voter && self.server.cluster().has_loaded.load(Ordering::Acquire)
+    }
+
     fn run(mut self) {
         let (mut happened, mut requests) = (Vec::new(), Vec::new());
         while !self.server.node().stopping.load(Ordering::Acquire) {
@@ -368,13 +287,15 @@ impl Bus {
             let held_writes = cluster.holds_writes();
             let was_in_doubt = !cluster.is_before_deadline(now());
             {
-                let mut core = cluster.core.lock();
+                let mut core = self.core(cluster).lock();
                 let Some(core) = &mut *core else { return };
                 for event in events {
                     core.handle(cluster.clock(), event);
                 }
                 actions.extend(std::iter::from_fn(|| core.poll()));
-                cluster.fence(core);
+                if !self.is_voter {
+                    cluster.fence(core);
+                }
             }
             if cluster.holds_writes() != held_writes {
                 server.refresh_pause();

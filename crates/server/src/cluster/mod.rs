@@ -64,7 +64,8 @@ use larder_base::time::Millis;
 use larder_base::{AtomicSlotSet, Slot};
 use larder_cluster::SlotSet;
 use larder_cluster::membership::{
-    Command, CommandError, Core, Event, LinkId, Query, SlotChange, SyncRefusal, Value,
+    Command, CommandError, Core, Event, LinkId, PrimaryStatus, Query, SlotChange, SyncRefusal,
+    Value,
 };
 use larder_cluster::routing::{ClusterState, Role, RoutingTable};
 use larder_cluster::{SlotImport, fence, policy};
@@ -116,6 +117,9 @@ pub struct Cluster {
     is_resizing: AtomicBool,
     /// The state machine, once the data is loaded. The lock is a leaf: it is never held while anything else is locked.
     core: Mutex<Option<Core>>,
+    /// The state machine that votes until then, and the sign for it to end.
+    voter: Mutex<Option<Core>>,
+    has_loaded: AtomicBool,
     inbox: OnceLock<Mailbox<Request>>,
     outbox: Outbox,
     /// By the system's clock: from this moment on reads and writes are refused until the core has run again.
@@ -169,6 +173,8 @@ impl Cluster {
             before_removal: RwLock::default(),
             is_resizing: AtomicBool::new(false),
             core: Mutex::default(),
+            voter: Mutex::default(),
+            has_loaded: AtomicBool::new(false),
             inbox: OnceLock::new(),
             outbox: Outbox::default(),
             deadline: AtomicI64::new(if on { 0 } else { i64::MAX }),
@@ -244,6 +250,11 @@ impl Cluster {
     /// See [`Core::may_hold_lost_writes`].
     pub fn may_hold_lost_writes(&self) -> bool {
         self.core.lock().as_ref().is_some_and(Core::may_hold_lost_writes)
+    }
+
+    /// See [`Core::primary_status`].
+    pub fn primary_status(&self) -> Option<PrimaryStatus> {
+        self.core.lock().as_ref()?.primary_status()
     }
 
     /// A write is admitted: from now on a replica with older data must not replace this node.

@@ -55,7 +55,7 @@ impl Saver {
     ) -> io::Result<JoinHandle<ConfFile>> {
         let (saver, marker) = (Arc::clone(self), path.with_added_extension("in-sync"));
         let mut has_marker = marker.exists();
-        self.state.lock().wants_marker = has_marker;
+        *self.state.lock() = State { wants_marker: has_marker, ..State::default() };
         threads::spawn("nodes-conf", move || {
             let mut state = saver.state.lock();
             while !state.is_ending {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use larder_base::time::Millis;
-use larder_cluster::membership::SyncRefusal;
+use larder_cluster::membership::{PrimaryStatus, SyncRefusal};
 use larder_cluster::replication::Source;
 use larder_cluster::roster::Credentials;
 use larder_cluster::routing::RoutingTable;
@@ -71,6 +71,9 @@ pub trait ReplicationHost: DurabilityHost {
     /// # Errors
     /// The cluster's reason against it.
     fn check_full_sync(&self) -> Result<(), SyncRefusal>;
+
+    /// What the cluster bus knows about the primary; `None` outside a cluster.
+    fn primary_status(&self) -> Option<PrimaryStatus>;
 
     /// Whether this node was a primary until a replica took over that was not in sync.
     fn may_hold_lost_writes(&self) -> bool;

@@ -5,7 +5,9 @@ mod applying;
 mod copying;
 mod deferred_ack;
 mod draining;
+mod watch;
 
+use std::cell::Cell;
 use std::io;
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
@@ -16,6 +18,7 @@ use larder_cluster::membership::SyncRefusal;
 use larder_cluster::replication::{
     ACK_GAP_MS, Link, LinkConfig, LinkError, Output, Phase, Position,
 };
+use larder_cluster::timers::Timers;
 use larder_engine::restrictions::Restriction;
 use larder_net::{ReadOutcome, Stream, Until};
 use larder_protocol::request::RequestParser;
@@ -35,6 +38,7 @@ use crate::system::log::{notice, warning};
 use crate::system::{dialing, threads};
 use copying::Copying;
 use deferred_ack::DeferredAck;
+use watch::{Futile, Watch};
 
 /// How long the thread sleeps before it looks around.
 const LOOK: Duration = Duration::from_millis(100);
@@ -73,6 +77,8 @@ enum End {
     Differs(ApplyError),
     #[error("{0}")]
     Refused(#[from] SyncRefusal),
+    #[error("{0}")]
+    Futile(#[from] Futile),
     #[error("{0}")]
     Cluster(String),
     #[error("the snapshot is refused: {0}")]
@@ -235,6 +241,7 @@ struct Call<'s, 'a> {
     snapshot_file: Option<SnapshotFile>,
     /// How many earlier links were refused.
     refusals: usize,
+    watch: Cell<Watch>,
 }
 
 /// A link and what it runs over.
@@ -272,6 +279,7 @@ impl<'s, 'a> Call<'s, 'a> {
             copying,
             snapshot_file: None,
             refusals: 0,
+            watch: Cell::default(),
         }
     }
 
@@ -281,7 +289,10 @@ impl<'s, 'a> Call<'s, 'a> {
             Err(end) => return end,
         };
         let Err(end) = self.live(&mut wire);
-        let is_broken = matches!(end, End::Io(_) | End::Closed | End::Link(LinkError::Timeout(_)));
+        let is_broken = matches!(
+            end,
+            End::Io(_) | End::Closed | End::Futile(_) | End::Link(LinkError::Timeout(_))
+        );
         if is_broken && wire.link.phase() == Phase::Streaming {
             let drained = self.drain(&mut wire);
             wire.peer.connection.stream.shutdown();
@@ -340,8 +351,8 @@ impl<'s, 'a> Call<'s, 'a> {
     }
 
     /// A connection from the address that is configured, or from any if that one will not do, as in Redis.
-    fn reach(&self, host: &str, port: u16) -> io::Result<Stream> {
-        // An attempt cannot be interrupted, and after a failover the new primary's replies wait for this replica.
+    fn reach(&self, host: &str, port: u16, is_wanted: &dyn Fn() -> bool) -> io::Result<Stream> {
+        // The primary's replies may be waiting for this replica, and TCP repeats its attempts less and less often.
         let is_awaited = self.server.replication().no_loss.orders().followed_term.is_some();
         let timeout = if is_awaited { AGAIN } else { self.timeout() };
         // A name may also stand for servers that cannot be followed, this one included, so each refusal moves on to the next.
@@ -349,18 +360,28 @@ impl<'s, 'a> Call<'s, 'a> {
         let first = self.refusals % addresses.len().max(1);
         addresses.rotate_left(first);
         let config = self.server.node().config();
-        dialing::connect(addresses.as_slice(), config.bind_source_addr.as_deref(), timeout)
+        dialing::connect_while(
+            addresses.as_slice(),
+            config.bind_source_addr.as_deref(),
+            timeout,
+            is_wanted,
+        )
     }
 
     fn connect(&self) -> Result<Wire, End> {
         let (server, config) = (self.server, self.server.node().config());
         let Primary { host, port } = self.primary;
         notice(&format!("Connecting to the primary {host}:{port}"));
-        let mut stream = self.reach(host, *port)?;
+        let review = || self.check().and_then(|()| self.review_silence(Phase::Handshake));
+        let explain = |error: io::Error| review().err().unwrap_or(End::Io(error));
+        let is_wanted = || review().is_ok();
+        let mut stream = self.reach(host, *port, &is_wanted).map_err(explain)?;
         if config.tls_replication {
             let tls = server.node().certificates.current();
             let tls = tls.ok_or_else(|| io::Error::other("there are no certificates for TLS"))?;
-            stream = stream.connect_tls(&tls.for_host(host), self.timeout())?;
+            stream = stream
+                .connect_tls_while(&tls.for_host(host), self.timeout(), &is_wanted)
+                .map_err(explain)?;
         }
         stream.set_keepalive(config.tcp_keepalive);
         let credentials = server.begin_link().map_err(End::Cluster)?;
@@ -416,8 +437,19 @@ impl<'s, 'a> Call<'s, 'a> {
         check_wanted(self.server, self.generation)
     }
 
+    /// Whether a link that has nothing to read is worth waiting for.
+    fn review_silence(&self, phase: Phase) -> Result<(), End> {
+        let Some(primary) = self.server.primary_status() else { return Ok(()) };
+        let received = self.server.engine().journal.end().0;
+        let timeout = Timers::new(self.server.node().config().cluster_node_timeout).timeout();
+        let mut watch = self.watch.get();
+        let result = watch.review(primary, (phase, received), uptime_ms(), timeout);
+        self.watch.set(watch);
+        Ok(result?)
+    }
+
     /// Takes what has come, or waits a little for it.
-    fn receive(&self, wire: &mut Wire) -> Result<(), End> {
+    fn receive(&mut self, wire: &mut Wire) -> Result<(), End> {
         if !wire.link.wants_bytes() {
             return Ok(());
         }
@@ -437,9 +469,8 @@ impl<'s, 'a> Call<'s, 'a> {
             std::thread::sleep(if is_throttled { Duration::from_millis(1) } else { LOOK });
             return Ok(wire.link.received(uptime_ms(), &[])?);
         }
-        match wire.peer.connection.stream.read(&mut wire.buffer) {
-            ReadOutcome::Bytes(count) => {
-                self.take(wire, count)?;
+        match self.read(wire)? {
+            ReadOutcome::Bytes(_) => {
                 if wire.deferred.as_mut().is_some_and(|ack| ack.is_due_after_data(Instant::now())) {
                     self.send_deferred(wire)?;
                 }
@@ -459,6 +490,10 @@ impl<'s, 'a> Call<'s, 'a> {
                 } else {
                     LOOK
                 };
+                // A busy link leaves the bus's lock alone, and one that is paused has more than its offset shows.
+                if self.silence() >= LOOK && !self.held_back {
+                    self.review_silence(wire.link.phase())?;
+                }
                 wire.peer.connection.stream.wait(Until::Readable, at_most);
             }
             ReadOutcome::Closed => return Err(End::Closed),
@@ -472,12 +507,33 @@ impl<'s, 'a> Call<'s, 'a> {
         Ok(wire.peer.connection.stream.write_all(&deferred.bytes, self.timeout())?)
     }
 
-    /// Hands the first `count` bytes of the buffer to the link.
-    fn take(&self, wire: &mut Wire, count: usize) -> Result<(), End> {
+    /// Reads once. The stream goes straight into the input, because copying it would be a third of a busy applier's own work.
+    /// The link's earlier outputs must have been obeyed.
+    fn read(&mut self, wire: &mut Wire) -> Result<ReadOutcome, End> {
+        let stream = &wire.peer.connection.stream;
+        if wire.link.phase() == Phase::Streaming {
+            self.input.reserve(wire.buffer.len());
+            if let Some(outcome) = stream.read_appending(&mut self.input) {
+                if let ReadOutcome::Bytes(count) = outcome {
+                    self.note_bytes(count);
+                    wire.link.received_in_place(uptime_ms(), count);
+                }
+                return Ok(outcome);
+            }
+        }
+        let outcome = stream.read(&mut wire.buffer);
+        if let ReadOutcome::Bytes(count) = outcome {
+            self.note_bytes(count);
+            wire.link.received(uptime_ms(), wire.buffer.get(..count).unwrap_or(&[]))?;
+        }
+        Ok(outcome)
+    }
+
+    fn note_bytes(&self, count: usize) {
         let replication = self.server.replication();
         replication.heard.store(uptime_ms().0, Ordering::Relaxed);
+        self.watch.update(Watch::after_bytes);
         replication.counts.received.fetch_add(count as u64, Ordering::Relaxed);
-        Ok(wire.link.received(uptime_ms(), wire.buffer.get(..count).unwrap_or(&[]))?)
     }
 
     fn obey(&mut self, wire: &mut Wire, output: Output) -> Result<(), End> {
@@ -613,7 +669,7 @@ mod tests {
         server.durability.gate.set_taken(Some(Offset(0)));
         let mut applier = Applier::new(&server, DbIndex(0));
         let generation = server.replication.state().generation;
-        let call = Call::new(&server, &primary, generation, &mut applier);
+        let mut call = Call::new(&server, &primary, generation, &mut applier);
         let mut wire = call.connect().expect("a link");
         let (mut stream, _) = listener.accept().expect("the same");
         let mut received_of = |bytes: &[u8]| {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_cluster::SlotSet;
-use larder_cluster::membership::{CommandError, SyncRefusal};
+use larder_cluster::membership::{CommandError, PrimaryStatus, SyncRefusal};
 use larder_cluster::replication::{Offset, ReplicationId, Source};
 use larder_cluster::roster::Credentials;
 use larder_cluster::routing::RoutingTable;
@@ -184,6 +184,10 @@ impl ReplicationHost for Server {
 
     fn check_full_sync(&self) -> Result<(), SyncRefusal> {
         self.cluster.check_full_sync()
+    }
+
+    fn primary_status(&self) -> Option<PrimaryStatus> {
+        self.cluster.primary_status()
     }
 
     fn may_hold_lost_writes(&self) -> bool {

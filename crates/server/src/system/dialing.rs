@@ -44,10 +44,24 @@ pub fn connect(
     source: Option<&str>,
     timeout: Duration,
 ) -> io::Result<Stream> {
+    connect_while(target, source, timeout, &|| true)
+}
+
+/// Like [`connect`], but an attempt also times out as soon as it is no longer wanted.
+///
+/// # Errors
+/// As [`connect`].
+pub fn connect_while(
+    target: impl ToSocketAddrs,
+    source: Option<&str>,
+    timeout: Duration,
+    is_wanted: &dyn Fn() -> bool,
+) -> io::Result<Stream> {
     /// Some callers connect every few seconds.
     static WARNING: Once = Once::new();
     let addresses: Vec<_> = target.to_socket_addrs()?.collect();
-    let connect_from = |source| Stream::connect_to_any(addresses.iter().copied(), source, timeout);
+    let connect_from =
+        |source| Stream::connect_while(addresses.iter().copied(), source, timeout, is_wanted);
     let Some(source) = source else { return connect_from(None) };
     let resolved = (source, 0).to_socket_addrs().map(|mut found| found.next().map(|it| it.ip()));
     match resolved.and_then(connect_from) {

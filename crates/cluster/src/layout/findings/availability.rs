@@ -2,7 +2,7 @@
 
 use super::{Find, Kind, Verdict, slots_text};
 use crate::NodeId;
-use crate::layout::{Domain, Health, Layout, Loss, Node, Share};
+use crate::layout::{Domain, Health, Layout, Loss, Node, Share, WorkKind};
 
 pub(super) const KINDS: &[Kind] = &[
     Kind {
@@ -41,18 +41,16 @@ pub(super) const KINDS: &[Kind] = &[
         meaning: "A node without slots, such as a replica, does not answer.",
         cure: "Start the node, or replace it with `larder cluster apply`.",
         find: Find::Node(|node| {
-            (node.health.is_down() && !node.owns_slots())
-                .then(|| format!("Node {} does not answer.", node.name()))
+            (node.health.is_down() && !node.owns_slots()).then(|| absence(node, "does not answer"))
         }),
     },
     Kind {
         name: "node_unknown",
         verdict: Verdict::AtRisk,
-        meaning: "A node could not be inspected.",
-        cure: "Check that your login works on that node, and that you can reach its address.",
+        meaning: "A node could not be inspected, or is loading its data.",
+        cure: "Wait for a load. Otherwise check that your login works on that node, and that you can reach its address.",
         find: Find::Node(|node| {
-            (node.health == Health::Unknown)
-                .then(|| format!("Node {} could not be inspected.", node.name()))
+            (node.health == Health::Unknown).then(|| absence(node, "could not be inspected"))
         }),
     },
     Kind {
@@ -132,6 +130,17 @@ pub(super) const KINDS: &[Kind] = &[
     },
 ];
 
+fn is_loading(node: &Node) -> bool {
+    node.work.iter().any(|work| work.kind == WorkKind::Load)
+}
+
+/// The finding `long_work` has the progress of a load.
+fn absence(node: &Node, otherwise: &str) -> String {
+    let state =
+        if is_loading(node) { "serves nothing until it has loaded its data" } else { otherwise };
+    format!("Node {} {state}.", node.name())
+}
+
 /// Whether some slots are not served.
 pub(super) fn is_down(layout: &Layout) -> bool {
     has_cause(layout) || layout.owners().any(|node| node.health == Health::Unready)
@@ -161,6 +170,9 @@ impl Layout {
             return None;
         }
         let advice = match self.has_keepers() {
+            _ if self.nodes.iter().any(|node| node.health.is_down() && is_loading(node)) => {
+                " Wait for the nodes that are loading their data."
+            }
             true => {
                 " Start the others. Only if the other machines are off, `larder cluster fix ADDRESS --accept-loss` serves without them."
             }

@@ -76,7 +76,8 @@ impl Agent {
     ) -> Option<(Message, Stamp)> {
         let Message::Beat { term, sent, .. } = *message else { return None };
         let stamp = Stamp { number: self.stamp().number.saturating_sub(1), ..self.stamp() };
-        self.is_current_term(from, term).then(|| (self.echo(term, sent), stamp))
+        (self.is_current_term(from, term) && !self.is_loading)
+            .then(|| (self.echo(term, sent), stamp))
     }
 
     fn is_current_term(&self, primary: NodeId, term: u64) -> bool {

@@ -28,6 +28,8 @@ pub enum Kind {
     /// Each sync takes so many milliseconds.
     SlowDisk(i64),
     Failover(FailoverKind),
+    /// Its node timeout is so many milliseconds.
+    Timeout(i64),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -111,6 +113,7 @@ impl World {
                 self.machines[machine].fsync_ms = ms;
                 self.audit.fsync_ms_max = self.audit.fsync_ms_max.max(ms);
             }
+            Kind::Timeout(ms) => self.set_timeout(machine, ms),
             Kind::Failover(how) => {
                 self.audit.has_consent |= how != FailoverKind::Coordinated;
                 self.command(machine, Command::Failover(how));
@@ -139,8 +142,16 @@ impl World {
             Kind::Lag => self.machines[machine].lags = false,
             Kind::Disk(_) => self.machines[machine].disk_fault = None,
             Kind::SlowDisk(_) => self.machines[machine].fsync_ms = self.setup.fsync_ms,
+            Kind::Timeout(_) => self.set_timeout(machine, self.setup.timeout),
             Kind::Failover(_) => {}
         }
+    }
+
+    fn set_timeout(&mut self, machine: usize, ms: i64) {
+        let this = &mut self.machines[machine];
+        this.settings.node_timeout_ms = ms.unsigned_abs();
+        let event = Event::Configure(Box::new(this.settings.clone()));
+        self.tell(machine, Some(event));
     }
 
     fn shut_down(&mut self, machine: usize) {

@@ -244,9 +244,9 @@ impl Machine {
         Timers::new(self.settings.node_timeout_ms)
     }
 
-    /// The process, unless it is paused.
+    /// The process, unless it is paused or loading.
     pub fn running(&self) -> Option<&Process> {
-        self.process.as_deref().filter(|_| !self.is_frozen)
+        self.process.as_deref().filter(|_| !self.is_frozen && self.loads_until.is_none())
     }
 
     pub fn hangs(&self) -> bool {
@@ -281,6 +281,9 @@ impl Machine {
     pub fn report(&self, now: i64, syncs: bool) -> DataReport {
         let Some(process) = &self.process else { return DataReport::default() };
         let disk = self.disk(now);
+        if self.loads_until.is_some() {
+            return DataReport::while_loading(disk.cannot_save(self.timers()));
+        }
         DataReport {
             slots_with_keys: slots_of(process.last),
             offset: process.last.offset().0,

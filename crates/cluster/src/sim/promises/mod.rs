@@ -12,6 +12,7 @@ mod checks;
 mod faults;
 mod machine;
 mod network;
+mod restarts;
 mod rounds;
 mod slow_disks;
 mod streams;

@@ -28,7 +28,7 @@ pub fn run_dying_candidates(seed: u64, print: bool) -> Result<(), String> {
     played.inspect_err(|_| world.log_nodes())
 }
 
-fn play_rounds(world: &mut World) -> Result<(), String> {
+pub fn play_rounds(world: &mut World) -> Result<(), String> {
     let mut images = world.images();
     for _ in 0..ROUNDS {
         let older = std::mem::replace(&mut images, world.images());
@@ -48,7 +48,7 @@ fn play_rounds(world: &mut World) -> Result<(), String> {
 }
 
 impl World {
-    fn images(&self) -> Vec<Files> {
+    pub fn images(&self) -> Vec<Files> {
         self.machines.iter().map(|machine| machine.files.clone()).collect()
     }
 

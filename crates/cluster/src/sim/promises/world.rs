@@ -33,6 +33,7 @@ pub struct Setup {
     pub fsync_ms: i64,
     pub delay_ms_max: u64,
     pub load_ms: i64,
+    pub votes_while_loading: bool,
     pub full_sync_ms: i64,
     /// For how long a replica's AOF is incomplete after a full sync.
     pub rewrite_ms: i64,
@@ -55,6 +56,7 @@ impl Setup {
             fsync_ms: pick(rng, &[0, 0, 0, 20, 200]),
             delay_ms_max: pick(rng, &[1, 1, 30]),
             load_ms: pick(rng, &[50, 1000, 1000, 4000]),
+            votes_while_loading: false,
             full_sync_ms: pick(rng, &[100, 3000]),
             rewrite_ms: pick(rng, &[0, 0, 3000]),
         }
@@ -195,12 +197,44 @@ impl World {
         this.has_power = true;
         if this.process.is_none() {
             let load_ms = if this.files.aof.is_some() { self.setup.load_ms } else { 0 };
+            let has_begun = this.loads_until.is_some();
             this.loads_until.get_or_insert(self.now + load_ms);
+            if self.setup.votes_while_loading && !has_begun && !this.hangs() {
+                self.begin_voting(machine);
+            }
+        }
+    }
+
+    fn begin_voting(&mut self, machine: usize) {
+        let (history, seed) = (random_id(&mut self.rng), self.rng.next_u64());
+        let this = &mut self.machines[machine];
+        let (data, clock) = (DataReport::while_loading(false), this.clock(self.now));
+        let nonce_key = std::array::from_fn(|at| seed.to_be_bytes()[at % 8]);
+        let start = Start { nodes_conf: this.files.nodes_conf.clone(), data, seed, nonce_key };
+        let core = Core::while_loading(this.settings.clone(), start, clock);
+        this.process =
+            core.map(|it| Box::new(Process::new(it, ReplicationHistory::new(history), None)));
+    }
+
+    /// Runs the bus of a process that is loading its files.
+    fn vote(&mut self, machine: usize) {
+        self.run_bus(machine);
+        let this = &mut self.machines[machine];
+        this.write_files(self.now, false);
+        if this.process.as_ref().is_some_and(|it| it.core.has_stopped_voting()) {
+            self.stop_voting(machine);
+        }
+    }
+
+    fn stop_voting(&mut self, machine: usize) {
+        if self.machines[machine].process.take().is_some() {
+            self.network.end_process(machine, true, self.now);
         }
     }
 
     /// A process has loaded its files. It learns its role only now, so it has already left the loaded history.
     fn load(&mut self, machine: usize) {
+        self.stop_voting(machine);
         let (fresh, seed) = (random_id(&mut self.rng), self.rng.next_u64());
         let this = &mut self.machines[machine];
         let (aof, mut history) = (this.files.aof, ReplicationHistory::new(fresh));
@@ -260,7 +294,8 @@ impl World {
     pub fn command(&mut self, machine: usize, command: Command) {
         self.log(machine, &format!("gets {command:?}"));
         let report = self.machines[machine].report(self.now, self.setup.syncs);
-        if let Some(process) = &mut self.machines[machine].process {
+        let this = &mut self.machines[machine];
+        if let Some(process) = this.process.as_mut().filter(|_| this.loads_until.is_none()) {
             process.inbox.extend([Event::Data(report), Event::Command { ticket: 0, command }]);
         }
     }
@@ -322,7 +357,11 @@ impl World {
             {
                 self.load(machine);
             }
-            if self.machines[machine].running().is_none() {
+            let this = &self.machines[machine];
+            if this.running().is_none() {
+                if this.process.is_some() && !this.is_frozen {
+                    self.vote(machine);
+                }
                 continue;
             }
             // A worker may run before the bus thread of a process that has just been resumed.

@@ -19,11 +19,11 @@ impl Bus {
         let server = Arc::clone(&self.server);
         let (cluster, mut patience) = (server.cluster(), USUAL_MAX);
         while !cluster.saver.wait(std::mem::replace(&mut patience, LOOK)) {
-            if server.node().is_stopping() {
+            if self.is_ending() {
                 self.is_unsaved = true;
                 break;
             }
-            if cluster.core.lock().as_ref().is_some_and(Core::answers_while_unsaved) {
+            if self.core(cluster).lock().as_ref().is_some_and(Core::answers_while_unsaved) {
                 self.is_saving = true;
                 let mut happened = Vec::new();
                 self.poll(Duration::ZERO, &mut happened);
@@ -42,8 +42,11 @@ impl Bus {
         let server = Arc::clone(&self.server);
         let cluster = server.cluster();
         for event in std::mem::take(&mut self.events) {
-            let actions =
-                cluster.core.lock().as_mut().map(|it| it.handle_unsaved(cluster.clock(), event));
+            let actions = self
+                .core(cluster)
+                .lock()
+                .as_mut()
+                .map(|it| it.handle_unsaved(cluster.clock(), event));
             actions.into_iter().flatten().for_each(|action| self.carry_out(action));
         }
     }

@@ -238,6 +238,9 @@ impl Load<'_> {
                     true
                 }
                 Frame::Item(Item::Entry(entry)) => {
+                    if pace.is_slow() && server.node().config().key_load_delay == 0 {
+                        pace = Pace::of(0);
+                    }
                     pace.wait(&server.node().stopping, || match server.node().is_stopping() {
                         true => Err("the server ends".to_owned()),
                         false => Ok(()),

@@ -16,7 +16,7 @@ use larder_engine::restrictions::Restriction;
 use larder_persist::rdb::Reader;
 use larder_store::{DbIndex, Keyspace};
 
-use super::{Call, End, Wire};
+use super::{Call, End, Wire, check_wanted};
 use crate::client::connection::Client;
 use crate::config::DisklessLoad;
 use crate::durability::apply::Applier;
@@ -26,6 +26,7 @@ use crate::durability::received::{Received, SnapshotFile};
 use crate::durability::region_state;
 use crate::durability::{databases, diverged, leftovers};
 use crate::node::Node;
+use crate::replication::host::ReplicationHost;
 use crate::replication::primary::LinkState;
 use crate::replication::{fresh_id, roles};
 use crate::system::clock::now;
@@ -116,6 +117,21 @@ impl Read for Incoming<'_, '_, '_> {
         }
         self.at += count;
         Ok(count)
+    }
+}
+
+/// A received snapshot. Its load goes on if the primary fails, because it may be the last copy, and ends once there is another primary.
+struct WhileWanted<'f> {
+    file: &'f File,
+    server: &'f dyn ReplicationHost,
+    generation: u64,
+}
+
+impl Read for WhileWanted<'_> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        check_wanted(self.server, self.generation)
+            .map_err(|end| io::Error::other(end.to_string()))?;
+        self.file.read(out)
     }
 }
 
@@ -252,19 +268,24 @@ impl<'s> Call<'s, '_> {
         };
         let len = file.metadata().map_err(no_file)?.len();
         let server = self.server;
-        let mut source = BufReader::with_capacity(1 << 20, File::open(path).map_err(no_file)?);
-        verify(server.node(), &mut source, len).map_err(End::Snapshot)?;
+        let file = File::open(path).map_err(no_file)?;
+        let generation = self.generation;
+        let source =
+            || BufReader::with_capacity(1 << 20, WhileWanted { file: &file, server, generation });
+        let verified = verify(server.node(), source(), len);
+        self.check()?;
+        verified.map_err(End::Snapshot)?;
         // Nothing may fail between the end of the old data and `take_over`.
-        source.rewind().map_err(no_file)?;
+        (&file).rewind().map_err(no_file)?;
         self.keep_lost_writes(copying);
         self.snapshot_file = SnapshotFile::take(&server.node().config(), path);
         server.durability().load_progress.begin(len);
         self.empty(copying.changes)?;
         let loaded = match copying.changes {
-            true => rdb_file::load_changes(server, source),
-            false => rdb_file::load(server, source, Due::Keep),
+            true => rdb_file::load_changes(server, source()),
+            false => rdb_file::load(server, source(), Due::Keep),
         };
-        self.take_over(wire, copying, None, loaded, None)
+        self.take_over(wire, copying, None, loaded, self.check().err())
     }
 
     fn keep_lost_writes(&self, copying: &Copying) {

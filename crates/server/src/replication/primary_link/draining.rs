@@ -30,15 +30,14 @@ impl Call<'_, '_> {
                     self.obey(wire, output)?;
                 }
             }
-            let stream = &wire.peer.connection.stream;
-            match stream.read(&mut wire.buffer) {
-                ReadOutcome::Bytes(count) if bytes < BYTES_MAX => {
-                    bytes += count;
-                    self.take(wire, count)?;
-                }
+            if bytes >= BYTES_MAX {
+                return Ok(());
+            }
+            match self.read(wire)? {
+                ReadOutcome::Bytes(count) => bytes += count,
                 ReadOutcome::WouldBlock if !patience.is_zero() && self.silence() < WAIT_MAX => {
                     let begun = Instant::now();
-                    stream.wait(
+                    wire.peer.connection.stream.wait(
                         Until::Readable,
                         patience.min(WAIT_MAX.saturating_sub(self.silence())),
                     );
@@ -49,7 +48,7 @@ impl Call<'_, '_> {
         }
     }
 
-    fn silence(&self) -> Duration {
+    pub(super) fn silence(&self) -> Duration {
         let heard = Millis(self.server.replication().heard.load(Ordering::Relaxed));
         Duration::from_millis(uptime_ms().since(heard).max(0).unsigned_abs())
     }

@@ -1,0 +1,92 @@
+//! A keeper that has restarted as a replica votes while it loads its data, so that its load costs the cluster no majority.
+//!
+//! It does so with a core of its own, which is dropped when the data is loaded. The regular core then starts from nodes.conf, as after
+//! a crash. Only that one judges the data: the first leaves the life, the shutdown note and the synced history as they are.
+//!
+//! A loading node is no copy. It does not lead, it vouches for nobody, and it does not answer a primary that has restarted, because
+//! its own data may be newer. Clients are told that it has failed. Releases before 0.7 would take it for an empty replica, so
+//! nodes.conf says whether all members know better.
+
+use larder_base::time::Millis;
+
+use super::action::Action;
+use super::core::{Core, Start};
+use super::keeping::Loading;
+use super::node::Node;
+use super::settings::Settings;
+use crate::bus::{Header, status};
+use crate::nodes_conf::NodesConf;
+use crate::roster::flaws::{self, Flaw};
+
+impl Core {
+    /// The core for the time of the load. `None` unless nodes.conf names this node a keeper and a replica: the replicas of a primary
+    /// wait for it only while its port refuses connections.
+    ///
+    /// Drive it like any core, until the data is loaded or [`Core::has_stopped_voting`]. It asks only for saves, links and log lines.
+    #[must_use]
+    pub fn while_loading(settings: Settings, start: Start, now: Millis) -> Option<Core> {
+        let conf = NodesConf::parse(start.nodes_conf.as_deref()?).ok()??;
+        let is_allowed = conf.may_vote_while_loading;
+        let core = is_allowed.then(|| Core::begin(settings, start, Some(conf), now, true))?;
+        (!core.has_stopped_voting() && core.members.me.keeper == Some(true)).then_some(core)
+    }
+
+    /// Whether this loading node has learned of a role that needs its data. The runtime must then close the bus port.
+    #[must_use]
+    pub fn has_stopped_voting(&self) -> bool {
+        self.loading.is_some_and(|it| it.has_stopped)
+    }
+
+    pub(super) const fn is_loading(&self) -> bool {
+        self.loading.is_some()
+    }
+
+    /// Ends an event of a loading node. If it must stop, it does so as if it had crashed before that event.
+    pub(super) fn restrict_actions(&mut self) {
+        let Some(Loading { primary_version, has_stopped }) = self.loading else { return };
+        let has_stopped = has_stopped || !self.members.me.is_replica() || !self.has_keepers();
+        let heard = self.followed_node().and_then(|primary| self.version_of(primary));
+        self.loading = Some(Loading { primary_version: primary_version.or(heard), has_stopped });
+        if has_stopped {
+            self.output.ready.clear();
+        }
+        self.output.ready.retain(|action| {
+            matches!(
+                action,
+                Action::Persist { .. }
+                    | Action::Connect { .. }
+                    | Action::Resolve(_)
+                    | Action::Close(_)
+                    | Action::Send { .. }
+                    | Action::Log(..)
+            )
+        });
+    }
+
+    /// Whether a ping gets no answer, because that would let a restarted primary serve without having seen this node's copy.
+    pub(super) fn withholds_answer(&self, header: &Header) -> bool {
+        self.is_loading()
+            && !header.is_loading()
+            && header.status & status::RECOVERING != 0
+            && !flaws::has(Flaw::LoadingNodeConfirmsRestart)
+    }
+
+    /// Whether this loading node has seen no write of its primary.
+    pub(super) fn has_missed_nothing(&self, primary: &Node) -> bool {
+        let first = self.loading.and_then(|it| it.primary_version);
+        first.is_some() && first == self.version_of(primary)
+    }
+
+    /// Whether another member of this shard is loading a copy.
+    pub(super) fn has_loading_copy(&self) -> bool {
+        let shard = self.members.me.about.shard_id;
+        self.members.others().any(|it| it.is_loading() && it.is_ok() && it.about.shard_id == shard)
+    }
+
+    /// Whether all members know what a loading node is. Those that have not said so lately count as they did before.
+    pub(super) fn may_vote_while_loading(&self) -> bool {
+        let mut members = self.members.others().filter(|node| !node.handshake);
+        self.has_keepers()
+            && members.all(|node| node.knows_loading().unwrap_or(self.keeping.knew_loading))
+    }
+}
