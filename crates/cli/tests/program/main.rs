@@ -95,6 +95,7 @@ mod shards;
 mod shared_settings;
 mod sick_nodes;
 mod slot_failures;
+mod slow_peers;
 mod small_replicas;
 mod snapshot_memory;
 mod startup;

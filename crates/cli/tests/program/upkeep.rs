@@ -7,6 +7,7 @@ use larder_testing::{Client, Folder, Peer, Server, Setup, free_ports, until};
 use crate::addresses::start_node;
 use crate::harness::larder;
 use crate::harness::nodes::{ask, ask_any, id_of, join, placed};
+use crate::harness::operated::Operated;
 
 const SECRET: &str = "correct-horse-battery";
 const FAST: [&str; 6] =
@@ -193,4 +194,63 @@ fn a_new_shard_gets_the_functions_with_its_first_slots() {
         assert_eq!(ask(first, format!("CLUSTER SETSLOT {slot} MIGRATING {}", id_of(target))), "OK");
         assert_eq!(ask(target, "FUNCTION LIST").contains("one"), has_it, "slot {slot}");
     }
+}
+
+/// One shard on three named machines that find each other. The last one is a witness or a replica.
+fn named_machines(folder: &Folder, has_witness: bool) -> (Operated, impl Fn(usize) -> Server) {
+    let first = free_ports(3);
+    let start = move |number: usize| {
+        let setup = placed(larder(), folder, first + u16::try_from(number).unwrap()).args(&FAST);
+        with_seeds(setup, &seeds(first, 3), SECRET)
+            .option("cluster-announce-human-nodename", format!("machine-{number}"))
+            .option("availability-zone", format!("zone-{number}"))
+            .option("cluster-witness", if has_witness && number == 2 { "yes" } else { "no" })
+            .start()
+    };
+    let cluster = Operated { nodes: (0..3).map(start).collect(), folder: Folder::new("operator") };
+    let third = if has_witness { "--witness @2 --replicas 1" } else { "@2 --replicas 2" };
+    cluster.expect(&format!("apply @0 @1 {third} --shards 1 --yes"), 0, &[]);
+    (cluster, start)
+}
+
+fn wipe(folder: &Folder, node: &mut Server) {
+    node.kill().unwrap();
+    fs::remove_dir_all(folder.path(&node.port.to_string())).unwrap();
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_rebuilt_witness_takes_its_former_place() {
+    let folder = Folder::new("rebuilt-witness");
+    let (mut cluster, start) = named_machines(&folder, true);
+    let former = cluster[2].id();
+    wipe(&folder, &mut cluster.nodes[2]);
+    cluster.nodes[2] = start(2);
+    until("its former identity is forgotten", || {
+        !cluster[0].ask("CLUSTER NODES").contains(&former) && is_whole(cluster[0].port, 3)
+    });
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn after_a_rescue_the_machines_that_have_returned_empty_are_replicas() {
+    let folder = Folder::new("rescued");
+    let (mut cluster, start) = named_machines(&folder, false);
+    let primary = cluster.primaries()[0];
+    cluster[primary].ask("SET key kept");
+    let others = [(primary + 1) % 3, (primary + 2) % 3];
+    others.iter().for_each(|node| wipe(&folder, &mut cluster.nodes[*node]));
+    others.iter().for_each(|node| cluster.nodes[*node] = start(*node));
+    until("the survivor knows the new nodes, and has no majority", || {
+        let nodes = cluster[primary].ask("CLUSTER NODES");
+        others.iter().all(|node| nodes.contains(cluster[*node].id()))
+            && nodes
+                .text()
+                .lines()
+                .filter(|it| it.contains("noaddr") && it.contains("fail"))
+                .count()
+                == 2
+    });
+    cluster.expect(&format!("fix @{primary} --accept-loss --yes"), 0, &[]);
+    until("both have the data", || others.iter().all(|node| cluster[*node].ask_any("DBSIZE") == 1));
 }
