@@ -361,9 +361,7 @@ impl Inspection<'_> {
             (
                 self.request.source.protocol == Protocol::Redis,
                 match self.request.copies_users {
-                    true => {
-                        "the user default, limits of users, options, cached scripts and pub/sub messages"
-                    }
+                    true => "the user default, options, cached scripts and pub/sub messages",
                     false => "users, options, cached scripts and pub/sub messages",
                 },
             ),

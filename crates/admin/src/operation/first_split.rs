@@ -10,7 +10,7 @@ use crate::info::Info;
 use crate::plan::Draft;
 
 /// The nodes remember such requests only since their start, and earlier releases not at all.
-const GENERAL: &str = "With more than one shard, transactions, scripts and atomic commands such as RENAME get CROSSSLOT if their keys \
+pub(crate) const CROSS_SLOT_WARNING: &str = "With more than one shard, transactions, scripts and atomic commands such as RENAME get CROSSSLOT if their keys \
                        are in several slots, also on the forwarding port. Give such keys a common hash tag first.";
 const NO_OPTION: &str = "none";
 
@@ -35,7 +35,7 @@ pub(super) fn check(
     {
         return Ok(Vec::new());
     }
-    let (mut warnings, mut broken) = (vec![GENERAL.to_owned()], Vec::new());
+    let (mut warnings, mut broken) = (vec![CROSS_SLOT_WARNING.to_owned()], Vec::new());
     for (Use { user, db, command, option }, count) in uses(session)? {
         let seen = format!(
             "User {user} has sent {} with keys of several slots in database {db}, {count} times.",

@@ -33,6 +33,7 @@ mod steps;
 mod weighing;
 
 pub use failure::{Failure, Remedy};
+pub(crate) use first_split::CROSS_SLOT_WARNING;
 pub use keepers::{keepers, no_loss};
 pub(crate) use measure::in_each_database;
 pub use membership::{AddOptions, CreateOptions, add, create, remove};
@@ -47,5 +48,5 @@ pub use settings::{
     Change, Listed, Rotation, add_key_group, change_settings, keep_settings, list_options,
     list_users, plan_changes, remove_key_groups, renew_settings, rotate_password,
 };
-pub(crate) use settings::{declared, plan_further};
+pub(crate) use settings::{Origin, chosen_options, declared, plan_further};
 pub use shutdown::shutdown;

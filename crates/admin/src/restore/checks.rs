@@ -14,7 +14,7 @@ use crate::backup::settings::Map;
 use crate::backup::{counted, total};
 use crate::info::{Evicts, Info};
 use crate::memory::{Amount, Room, mib};
-use crate::operation::{Failure, Session};
+use crate::operation::{CROSS_SLOT_WARNING, Failure, Session};
 use crate::{kept, replies};
 
 /// The value of a node's option while the keys arrive; `None` if the node lacks it, or refuses CONFIG.
@@ -83,6 +83,19 @@ pub fn tags_warning(session: &mut Session, source: &Source, planned: &Map) -> Op
         "The backup has cache entries with tags, but tags are off on {address}. CACHE.GET refuses those entries until \
          every node has 'cache-tags yes'."
     ))
+}
+
+/// A warning if keys that were on one shard are spread over several `shards`.
+pub fn split_warning(source: &Source, shards: usize) -> Option<String> {
+    let was_whole =
+        source.files() == 1 || source.backups.iter().any(|it| it.manifest.shards.len() == 1);
+    (was_whole && shards > 1).then(|| {
+        format!(
+            "These keys were on one shard, and the target has {shards}. {CROSS_SLOT_WARNING} On the forwarding port, \
+             `forward-split-transactions yes` allows transactions such as Django's set_many, and `forward-rename-across-slots yes` \
+             allows RENAME, both without atomicity."
+        )
+    })
 }
 
 /// Refuses a backup with kept keys, for a target that will evict and keeps nothing.

@@ -13,6 +13,13 @@ pub struct Choice {
     pub warnings: Vec<String>,
 }
 
+impl Choice {
+    pub fn add(&mut self, more: Choice) {
+        self.changes.extend(more.changes);
+        self.warnings.extend(more.warnings);
+    }
+}
+
 /// The answers of all nodes that answer.
 pub fn on_each_node(
     session: &mut Session,

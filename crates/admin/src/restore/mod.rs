@@ -5,6 +5,7 @@
 
 mod checks;
 mod comparison;
+mod groups;
 mod indexes;
 mod options;
 mod region;
@@ -74,6 +75,8 @@ pub struct Wanted<'a> {
     pub old_logins: bool,
     /// Whether the target's profile holds the password of a user.
     pub is_in_profile: &'a dyn Fn(&str) -> bool,
+    /// Whether the cluster file of the target's profile has a part, which is `users` or `options`.
+    pub is_declared_in_profile: &'a dyn Fn(&str) -> bool,
 }
 
 impl Wanted<'_> {
@@ -86,7 +89,12 @@ impl Wanted<'_> {
             options: Extent::Nothing,
             old_logins: false,
             is_in_profile: &|_| false,
+            is_declared_in_profile: &|_| false,
         }
+    }
+
+    fn compares_users(&self) -> bool {
+        self.users != Extent::Nothing || self.old_logins
     }
 
     fn insists_on_users(&self) -> bool {
@@ -169,6 +177,7 @@ fn plan_data<'a>(
     plan.warnings.extend(region_warnings);
     plan.warnings.extend(evictions);
     plan.warnings.extend(checks::tags_warning(session, source, planned));
+    plan.warnings.extend(checks::split_warning(source, terms.len()));
     if source.expired > 0 {
         plan.warnings.push(format!(
             "Left out because their TTL has passed: {}.",

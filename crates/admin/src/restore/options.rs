@@ -1,22 +1,25 @@
 //! Which options of a backup the target gets. It must never change one that belongs to the target's machines, or do I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use larder_config::key_groups::{self, KeyGroups};
+use larder_config::key_groups;
 use larder_config::options::{self, Change as Mutability};
 use larder_config::user_limits;
 
 use super::comparison::Choice;
+use super::groups::{self, Winners};
 use super::{Existing, Extent, Wanted};
 use crate::backup::settings::{Map, is_saved};
 use crate::concerns::{Concern, differ, is_chosen};
 use crate::memory::mib;
-use crate::operation::Change;
+use crate::operation::{Change, Origin};
 
 /// Why an option that differs from the backup stays as it is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Reason {
     Undeclared,
+    OfCommandLine,
+    Stored,
     NotAsked,
     Unchangeable,
     OfMachines,
@@ -27,6 +30,12 @@ impl Reason {
         match self {
             Reason::Undeclared => format!(
                 "These options of the backup are left out, because only the declared options count: {listed}. To keep them, declare them."
+            ),
+            Reason::OfCommandLine => format!(
+                "The target keeps the options that its command line sets. To get the backup's, remove those arguments, and restore with --no-data: {listed}."
+            ),
+            Reason::Stored => format!(
+                "The target keeps the options that were set for it, in its stored settings. To get the backup's, add --options: {listed}."
             ),
             Reason::NotAsked => format!(
                 "The target keeps its own values of these options. To get the backup's, add --options: {listed}."
@@ -41,19 +50,45 @@ impl Reason {
     }
 }
 
+/// The options that an operator has chosen for the target.
+pub type Chosen = BTreeMap<String, Origin>;
+
+/// The `saved` options that a restore without --options might set, and that some node has otherwise.
+pub fn candidates<'a>(saved: &'a Map, nodes: &[Map]) -> Vec<(&'a str, &'a str)> {
+    let is_candidate = |(name, value): &(&String, &String)| {
+        matches!(Concern::of(name), Concern::Applications | Concern::Encoding)
+            && nodes.iter().filter_map(|node| node.get(*name)).any(|it| differ(name, it, value))
+    };
+    saved.iter().filter(is_candidate).map(|(name, value)| (&**name, &**value)).collect()
+}
+
 /// Compares the `saved` options with those of each node of the target.
-pub fn choose(saved: &Map, nodes: &[Map], wanted: Wanted<'_>, is_cluster: bool) -> Choice {
+pub fn choose(
+    saved: &Map,
+    nodes: &[Map],
+    chosen: &Chosen,
+    wanted: Wanted<'_>,
+    is_cluster: bool,
+) -> Choice {
     let (mut choice, mut kept) = (Choice::default(), BTreeMap::<Reason, Vec<String>>::new());
-    let is_merge = wanted.data == Some(Existing::Merge);
+    let saved_groups = saved.get(key_groups::OPTION);
+    let winners = match wanted.options {
+        // In a merge the target's own keys stay, and they depend on its groups.
+        _ if wanted.data == Some(Existing::Merge) || saved_groups.is_none() => Winners::All,
+        Extent::All => Winners::None,
+        _ if chosen.contains_key(key_groups::OPTION) => Winners::All,
+        _ => Winners::Keeping,
+    };
+    let groups = (!matches!(wanted.options, Extent::Declared(_))).then(|| {
+        let present = nodes.iter().filter_map(|node| node.get(key_groups::OPTION));
+        let saved = saved_groups.map_or("", String::as_str);
+        groups::combined(saved, present, winners, &mut choice.warnings)
+    });
     for (name, value) in saved {
         if name == user_limits::OPTION || (name.starts_with("cluster-") && !is_cluster) {
             continue;
         }
-        let mut value = value.clone();
-        if name == key_groups::OPTION && !matches!(wanted.options, Extent::Declared(_)) {
-            let present = nodes.iter().filter_map(|node| node.get(name));
-            value = combined_groups(&value, present, is_merge, &mut choice.warnings);
-        }
+        let value = groups.as_ref().filter(|_| name == key_groups::OPTION).unwrap_or(value).clone();
         let is_known = nodes.iter().all(|node| node.contains_key(name));
         let is_equal =
             nodes.iter().filter_map(|node| node.get(name)).all(|it| !differ(name, it, &value));
@@ -61,7 +96,7 @@ pub fn choose(saved: &Map, nodes: &[Map], wanted: Wanted<'_>, is_cluster: bool) 
         if is_declared || (is_equal && (is_known || !is_chosen(saved, name))) {
             continue;
         }
-        match reason_to_keep(name, saved, nodes, wanted) {
+        match reason_to_keep(name, saved, nodes, chosen.get(name).copied(), wanted) {
             None => choice.changes.push(Change::SetOption { name: name.clone(), value }),
             Some(reason) => kept.entry(reason).or_default().push(shown(name, &value)),
         }
@@ -78,7 +113,13 @@ pub fn choose(saved: &Map, nodes: &[Map], wanted: Wanted<'_>, is_cluster: bool) 
 }
 
 /// `None` if the target gets the backup's value of an option that differs.
-fn reason_to_keep(name: &str, saved: &Map, nodes: &[Map], wanted: Wanted<'_>) -> Option<Reason> {
+fn reason_to_keep(
+    name: &str,
+    saved: &Map,
+    nodes: &[Map],
+    origin: Option<Origin>,
+    wanted: Wanted<'_>,
+) -> Option<Reason> {
     let is_mutable = options::find(name).is_some_and(|it| it.1.change == Mutability::Mutable);
     let concern = Concern::of(name);
     if concern == Concern::Machines {
@@ -94,7 +135,11 @@ fn reason_to_keep(name: &str, saved: &Map, nodes: &[Map], wanted: Wanted<'_>) ->
     match wanted.options {
         Extent::Declared(_) => Some(Reason::Undeclared),
         Extent::All => None,
-        Extent::Usual if is_usual || name == key_groups::OPTION => None,
+        Extent::Usual if origin == Some(Origin::CommandLine) => Some(Reason::OfCommandLine),
+        // The combined value holds all groups that were chosen for the target.
+        Extent::Usual if name == key_groups::OPTION => None,
+        Extent::Usual if origin == Some(Origin::Stored) => Some(Reason::Stored),
+        Extent::Usual if is_usual => None,
         Extent::Usual | Extent::Nothing => Some(Reason::NotAsked),
     }
 }
@@ -108,53 +153,6 @@ fn shown(name: &str, value: &str) -> String {
         _ if name == "tls-region-ca" => format!("another {name}"),
         _ => format!("{name} '{}'", value.escape_debug()),
     }
-}
-
-/// The backup's key groups, and those of the target that keep keys. In a merge all of the target's groups stay, because its own keys
-/// do, and they win a conflict.
-fn combined_groups<'a>(
-    saved: &str,
-    present: impl Iterator<Item = &'a String>,
-    is_merge: bool,
-    warnings: &mut Vec<String>,
-) -> String {
-    let Ok(of_backup) = KeyGroups::parse(saved) else { return saved.to_owned() };
-    let present: BTreeSet<&String> = present.collect();
-    let of_target = present.iter().filter_map(|text| KeyGroups::parse(text).ok());
-    let keeps = |group: &KeyGroups| group.rules().iter().any(|(_, _, keeps)| *keeps);
-    let of_target = of_target.flat_map(|it| each_group(&it)).filter(|it| is_merge || keeps(it));
-    let (of_target, of_backup): (Vec<_>, _) = (of_target.collect(), each_group(&of_backup));
-    let order = if is_merge { [&of_target, &of_backup] } else { [&of_backup, &of_target] };
-    let mut all = KeyGroups::default();
-    for group in order.into_iter().flatten() {
-        let text = group.to_string();
-        if let [name, rules @ ..] = text.split(' ').collect::<Vec<_>>().as_slice() {
-            all = all.clone().with(name, rules).unwrap_or(all);
-        }
-    }
-    // The change of the option itself warns of the target's keys that are no longer kept.
-    let is_included = |group: &KeyGroups| {
-        group.rules().iter().all(|rule| all.rules().contains(rule))
-            && group.evict_rules().iter().all(|rule| all.evict_rules().contains(rule))
-    };
-    warnings.extend(of_backup.iter().filter(|group| !is_included(group)).map(|group| {
-        format!("The backup's key group '{group}' is left out, because it conflicts with the target's groups.")
-    }));
-    all.to_string()
-}
-
-/// Each of the groups alone.
-fn each_group(groups: &KeyGroups) -> Vec<KeyGroups> {
-    let text = groups.to_string();
-    let names: BTreeSet<&str> = text.split(' ').filter(|word| groups.has(word)).collect();
-    let alone = |name: &&str| {
-        let mut group = groups.clone();
-        for other in names.iter().filter(|other| *other != name) {
-            group.remove(other);
-        }
-        group
-    };
-    names.iter().map(alone).collect()
 }
 
 /// Whether the `new` value of an option must be in force while the keys arrive.
@@ -183,8 +181,18 @@ mod tests {
 
     /// The changes and the warnings for a backup that differs from the recommended set-up in `more`.
     fn outcome(more: &str, data: Existing, options: Extent<'_>) -> (String, String) {
+        outcome_beside(&Chosen::new(), more, data, options)
+    }
+
+    fn outcome_beside(
+        chosen: &Chosen,
+        more: &str,
+        data: Existing,
+        options: Extent<'_>,
+    ) -> (String, String) {
         let wanted = Wanted { options, ..Wanted::keys(data) };
-        let choice = choose(&server(RECOMMENDED, more), &[server(RECOMMENDED, "")], wanted, true);
+        let choice =
+            choose(&server(RECOMMENDED, more), &[server(RECOMMENDED, "")], chosen, wanted, true);
         let text = |change: &Change| match change {
             Change::SetOption { name, value } => format!("{name}={value}"),
             _ => unreachable!(),
@@ -225,19 +233,27 @@ mod tests {
     }
 
     #[test]
-    fn key_groups_are_combined() {
-        for (saved, present, is_merge, expected, warns) in [
-            ("a prefix=a keep", "b prefix=b keep", false, "a prefix=a keep b prefix=b keep", false),
-            ("", "b prefix=b keep c db=1 evict", false, "b prefix=b keep", false),
-            ("", "b prefix=b keep c db=1 evict", true, "b prefix=b keep c db=1 evict", false),
-            ("a prefix=a keep", "a prefix=b keep", false, "a prefix=a prefix=b keep", false),
-            ("a prefix=a keep", "b prefix=a keep", true, "b prefix=a keep", false),
-            ("a prefix=a keep", "b prefix=a evict", false, "a prefix=a keep", false),
-            ("a prefix=a keep", "b prefix=a evict", true, "b prefix=a evict", true),
+    fn what_an_operator_has_chosen_for_the_target_stays_without_the_flag() {
+        let groups = "key-groups=jobs prefix=bull: keep web db=1 keep";
+        for (saved, origin, is_set, phrase) in [
+            ("timeout=9", Origin::Stored, false, "add --options: timeout '9'"),
+            ("maxmemory-policy=allkeys-lru", Origin::CommandLine, false, "command line sets"),
+            (groups, Origin::Stored, true, ""),
+            (groups, Origin::CommandLine, false, "command line sets"),
         ] {
-            let (present, mut warnings) = ([present.to_owned()], Vec::new());
-            assert_eq!(combined_groups(saved, present.iter(), is_merge, &mut warnings), expected);
-            assert_eq!(!warnings.is_empty(), warns, "{saved}: {warnings:?}");
+            let chosen = Chosen::from([(saved.split('=').next().unwrap().to_owned(), origin)]);
+            let (set, warnings) = outcome_beside(&chosen, saved, Existing::Replace, Extent::Usual);
+            assert_eq!(set, if is_set { saved } else { "" });
+            assert!(warnings.contains(phrase), "{warnings}");
+            assert_eq!(outcome_beside(&chosen, saved, Existing::Replace, Extent::All).0, saved);
         }
+    }
+
+    #[test]
+    fn a_group_that_keeps_keys_gives_way_only_to_the_flag() {
+        let saved = "key-groups=pages prefix=bull: evict";
+        let (set, warnings) = outcome(saved, Existing::Replace, Extent::Usual);
+        assert!(set.is_empty() && warnings.contains("is left out"), "{set} {warnings}");
+        assert_eq!(outcome(saved, Existing::Replace, Extent::All).0, saved);
     }
 }

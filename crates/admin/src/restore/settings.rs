@@ -23,7 +23,7 @@ pub struct Steps {
 /// The steps that set what is wanted and differs on the target. The session must be locked.
 pub fn plan(session: &mut Session, source: &Source, wanted: Wanted<'_>) -> Result<Steps, Failure> {
     let mut steps = Steps::default();
-    if wanted.users == Extent::Nothing && wanted.options == Extent::Nothing {
+    if !wanted.compares_users() && wanted.options == Extent::Nothing {
         return Ok(steps);
     }
     let [backup] = source.backups.as_slice() else {
@@ -66,6 +66,7 @@ pub fn plan(session: &mut Session, source: &Source, wanted: Wanted<'_>) -> Resul
         plan_accepted(session, &mut early, operation::plan_changes, &is_required, &mut warnings)?;
     let planner = if early.is_empty() { operation::plan_changes } else { operation::plan_further };
     steps.after_keys = plan_accepted(session, &mut late, planner, &is_required, &mut warnings)?;
+    warnings.extend(undone_by_apply(early.iter().chain(&late), wanted));
     for change in early {
         if let Change::SetOption { name, value } = change {
             steps.early_options.insert(name, value);
@@ -81,15 +82,40 @@ pub fn plan(session: &mut Session, source: &Source, wanted: Wanted<'_>) -> Resul
     Ok(steps)
 }
 
+/// Warns of the changes that the next `apply` takes back, because it keeps only what the profile's cluster file declares.
+fn undone_by_apply<'a>(
+    changes: impl Iterator<Item = &'a Change>,
+    wanted: Wanted<'_>,
+) -> Vec<String> {
+    let (mut of_users, mut of_options) = (Vec::new(), Vec::new());
+    for change in changes {
+        match change {
+            Change::SetUser { name, .. } if !users::is_built_in(name) => of_users.push(&**name),
+            Change::SetOption { name, .. } => of_options.push(&**name),
+            _ => {}
+        }
+    }
+    let all = [("users", of_users), ("options", of_options)].into_iter();
+    all.filter(|(part, names)| !names.is_empty() && (wanted.is_declared_in_profile)(part))
+        .map(|(part, names)| {
+            format!(
+                "The profile's cluster.json declares `{part}`, so the next `larder cluster apply` removes or resets these {part}: {}. To keep \
+                 them, declare them there as the restore sets them.",
+                names.join(", ")
+            )
+        })
+        .collect()
+}
+
 /// Compares the backup with the target.
 fn choose(session: &mut Session, backup: &Backup, wanted: Wanted<'_>) -> Result<Choice, Failure> {
     let (saved, mut choice) = (&backup.manifest.settings, Choice::default());
     let insists_on_options = wanted.options == Extent::All;
-    for (what, extent, insists, is_saved) in [
-        ("users", wanted.users, wanted.insists_on_users(), saved.users.is_some()),
-        ("options", wanted.options, insists_on_options, saved.options.is_some()),
+    for (what, is_compared, insists, is_saved) in [
+        ("users", wanted.compares_users(), wanted.insists_on_users(), saved.users.is_some()),
+        ("options", wanted.options != Extent::Nothing, insists_on_options, saved.options.is_some()),
     ] {
-        if extent == Extent::Nothing || is_saved {
+        if !is_compared || is_saved {
             continue;
         }
         let problem = format!("The backup in {} holds no {what}.", backup.folder);
@@ -111,17 +137,26 @@ fn choose(session: &mut Session, backup: &Backup, wanted: Wanted<'_>) -> Result<
             return Ok(choice);
         }
     };
-    let mut add = |more: Choice| {
-        choice.changes.extend(more.changes);
-        choice.warnings.extend(more.warnings);
-    };
     if let Some(saved) = saved.options.as_ref().filter(|_| wanted.options != Extent::Nothing) {
-        add(options::choose(saved, &present, wanted, !session.layout().is_standalone));
+        let chosen = match wanted.options {
+            Extent::Usual => {
+                operation::chosen_options(session, &options::candidates(saved, &present))
+            }
+            _ => Ok(options::Chosen::new()),
+        };
+        let is_cluster = !session.layout().is_standalone;
+        match chosen {
+            Ok(chosen) => choice.add(options::choose(saved, &present, &chosen, wanted, is_cluster)),
+            Err(failure) => {
+                let insists = wanted.data.is_none();
+                choice.warnings.push(left_out("The backup's options", failure, insists)?);
+            }
+        }
     }
-    if let Some(rules) = saved.users.as_ref().filter(|_| wanted.users != Extent::Nothing) {
+    if let Some(rules) = saved.users.as_ref().filter(|_| wanted.compares_users()) {
         let limits = saved.options.as_ref().map(limits_in).transpose()?.unwrap_or_default();
         match users::Target::read(session, &present) {
-            Ok(target) => add(target.choose(rules, &limits, wanted)),
+            Ok(target) => choice.add(target.choose(rules, &limits, wanted)),
             Err(failure) => {
                 let insists = wanted.insists_on_users() || wanted.data.is_none();
                 choice.warnings.push(left_out("The backup's users", failure, insists)?);
@@ -184,4 +219,25 @@ fn plan_accepted(
         )
     }));
     plan(session, changes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::restore::Existing;
+
+    #[test]
+    fn what_the_next_apply_would_take_back_is_named() {
+        let user = |name: &str| Change::SetUser { name: name.into(), rules: Vec::new() };
+        let option = Change::SetOption { name: "timeout".into(), value: "9".into() };
+        let changes = [user("default"), user("team"), option];
+        let plain = Wanted::keys(Existing::Replace);
+        assert!(undone_by_apply(changes.iter(), plain).is_empty());
+        let said =
+            undone_by_apply(changes.iter(), Wanted { is_declared_in_profile: &|_| true, ..plain });
+        assert!(
+            said[0].contains("users: team.") && said[1].contains("options: timeout."),
+            "{said:?}"
+        );
+    }
 }

@@ -16,6 +16,11 @@ const DEFAULT_USER: &str = "default";
 /// The users that `larder init`, the chart and `larder geo` create for the tools. This release decides which rights they need.
 const TOOL_USERS: [&str; 6] = ["larder", "node", "monitor", "metrics", "backup", LINK_USER];
 
+/// Whether the nodes' files declare a user of this name in every set-up that has one.
+pub fn is_built_in(name: &str) -> bool {
+    name == DEFAULT_USER || TOOL_USERS.contains(&name)
+}
+
 /// Why a user differs from the backup after the restore.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Reason {
@@ -23,6 +28,7 @@ enum Reason {
     InternalLogin,
     NoPassword,
     NotAsked,
+    OwnLimits,
     ToolRights,
     Undeclared,
     NoLimits,
@@ -43,6 +49,9 @@ impl Reason {
             ),
             Reason::NotAsked => format!(
                 "The target has its own version of these users, and keeps it: {names}. To get the backup's, add --users."
+            ),
+            Reason::OwnLimits => format!(
+                "The target keeps its own limits for these users: {names}. To get the backup's limits, add --users."
             ),
             Reason::ToolRights => format!(
                 "These users have other rights or limits in the backup, and keep the target's, because its set-up needs them: {names}."
@@ -134,6 +143,11 @@ impl Target {
             if let Extent::Declared(names) = wanted.users {
                 let is_missing = !names.contains(name) && self.present(name).is_empty();
                 outcome.reasons.extend(is_missing.then_some(Reason::Undeclared));
+            } else if wanted.users == Extent::Nothing {
+                // Only `old_logins` is asked for.
+                if self.has_login_of_setup(name, wanted) {
+                    self.add_passwords(name, &Rules::of(text), wanted, &mut outcome);
+                }
             } else if self.deleted.contains(name) {
                 outcome.warnings.push(format!(
                     "User {name} was deleted on the target, and stays deleted. To restore it, run `larder cluster user unset` for it first."
@@ -165,27 +179,31 @@ impl Target {
         self.internal.iter().any(|it| it == name)
     }
 
+    /// Whether the user's password is in the target's files or profile.
+    fn has_login_of_setup(&self, name: &str, wanted: Wanted<'_>) -> bool {
+        let present = self.present(name);
+        (is_built_in(name) || self.is_internal(name) || (wanted.is_in_profile)(name))
+            && !present.is_empty()
+            && present.iter().all(|now| now.hashes().next().is_some())
+    }
+
     fn choose_rules(&self, name: &str, saved: &Rules<'_>, wanted: Wanted<'_>, out: &mut Outcome) {
         let present = self.present(name);
         let is_equal = |now: &Rules<'_>| now.login == saved.login && now.has_rights_of(saved);
         if present.len() == self.users.len() && present.iter().all(is_equal) {
             return;
         }
-        let is_of_setup = name == DEFAULT_USER
-            || TOOL_USERS.contains(&name)
-            || self.is_internal(name)
-            || (wanted.is_in_profile)(name);
-        let has_password = |now: &Rules<'_>| now.hashes().next().is_some();
-        if is_of_setup && !present.is_empty() && present.iter().all(has_password) {
-            self.keep_login(name, saved, &present, wanted, out);
+        if self.has_login_of_setup(name, wanted) {
+            self.add_passwords(name, saved, wanted, out);
+            self.choose_rights(name, saved, wanted, out);
         } else if name == LINK_USER {
             out.warnings.push(format!(
                 "User {name} is left out, because it belongs to the regions of the backup's cluster. `larder geo` creates it."
             ));
         } else if self.is_internal(name) {
             out.warnings.push(format!(
-                "User {name} differs from the backup, and stays as it is, because this command or replication logs in \
-                 as that user. Change it with `larder cluster user set` or `rotate-password`."
+                "User {name} differs from the backup, and keeps its login and rights, because this command or replication logs in \
+                 as that user. Change them with `larder cluster user set` or `rotate-password`."
             ));
         } else if wanted.users == Extent::All || present.iter().all(is_equal) {
             if present.iter().any(|now| saved.has_login_beyond(now)) {
@@ -207,16 +225,9 @@ impl Target {
         }
     }
 
-    /// For a user whose password is in the target's files or profile. The backup's passwords can only be added to it.
-    fn keep_login(
-        &self,
-        name: &str,
-        saved: &Rules<'_>,
-        present: &[Rules<'_>],
-        wanted: Wanted<'_>,
-        out: &mut Outcome,
-    ) {
-        let is_on = saved.login.contains("on");
+    /// For a user of the target's set-up, which keeps its own passwords.
+    fn add_passwords(&self, name: &str, saved: &Rules<'_>, wanted: Wanted<'_>, out: &mut Outcome) {
+        let (present, is_on) = (self.present(name), saved.login.contains("on"));
         let is_missing = |hash: &&str| is_on && present.iter().any(|it| !it.login.contains(hash));
         let mut old: Vec<&str> = saved.hashes().filter(is_missing).collect();
         // Applications use `default` too, but an old password of an administrator is only a risk.
@@ -240,6 +251,11 @@ impl Target {
             ));
         }
         out.rules = old.iter().map(|hash| (*hash).to_owned()).collect();
+    }
+
+    /// For a user of the target's set-up. It keeps its login, with the passwords that `out` adds.
+    fn choose_rights(&self, name: &str, saved: &Rules<'_>, wanted: Wanted<'_>, out: &mut Outcome) {
+        let (present, is_on) = (self.present(name), saved.login.contains("on"));
         if is_on && present.iter().all(|now| now.has_rights_of(saved)) {
             return;
         }
@@ -248,7 +264,8 @@ impl Target {
         }
         if !is_on || self.is_internal(name) || TOOL_USERS.contains(&name) {
             out.reasons.push(Reason::ToolRights);
-        } else if wanted.insists_on_users() {
+        } else if wanted.users == Extent::All {
+            let old = out.rules.iter().map(String::as_str);
             let login = present.iter().flat_map(|now| now.login.iter().copied()).chain(old);
             out.rules = whole(BTreeSet::from_iter(login).into_iter(), &saved.rights);
         } else {
@@ -265,12 +282,12 @@ impl Target {
         if present().all(|now| now == saved) {
             return;
         }
-        let is_free = present().all(UserLimits::is_none) && !self.is_internal(name);
+        let is_free = self.present(name).is_empty() && !self.is_internal(name);
         if wanted.users == Extent::All || is_free {
             out.rules.push(format!("max-connections={}", saved.max_connections));
             out.rules.push(format!("max-rate={}", saved.max_rate));
-        } else {
-            out.reasons.push(Reason::NotAsked);
+        } else if !out.reasons.contains(&Reason::NotAsked) {
+            out.reasons.push(Reason::OwnLimits);
         }
     }
 }
@@ -297,8 +314,12 @@ mod tests {
             deleted: Vec::new(),
         };
         let wanted = Wanted {
-            users: if flag == "--users" { Extent::All } else { Extent::Usual },
-            old_logins: flag == "--logins",
+            users: match flag {
+                "--users" | "--users --logins" => Extent::All,
+                "--no-data --logins" => Extent::Nothing,
+                _ => Extent::Usual,
+            },
+            old_logins: flag.ends_with("--logins"),
             is_in_profile: &|name| name == "shop",
             ..Wanted::keys(Existing::Replace)
         };
@@ -308,6 +329,29 @@ mod tests {
             _ => String::new(),
         };
         (rules, choice.warnings.join("\n"))
+    }
+
+    #[test]
+    fn a_user_that_the_target_has_gets_the_limits_only_on_request() {
+        let limits = LimitsByUser::parse("default max-rate=5 team max-rate=5").unwrap();
+        let users = |rules: &str| ["default", "team"].map(|it| (it.into(), rules.into())).into();
+        let saved: Map = users("on nopass +get");
+        let mut present = saved.clone();
+        present.insert("default".into(), "on nopass +set".into());
+        let target = Target {
+            users: vec![present],
+            limits: Some(vec![LimitsByUser::default()]),
+            internal: vec!["default".to_owned()],
+            deleted: Vec::new(),
+        };
+        let choose = |users| {
+            target.choose(&saved, &limits, Wanted { users, ..Wanted::keys(Existing::Replace) })
+        };
+        let Choice { changes, warnings } = choose(Extent::Usual);
+        assert!(changes.is_empty());
+        assert!(warnings[0].contains("keeps its login and rights"), "{warnings:?}");
+        assert!(warnings[1].contains("own limits for these users: default, team."), "{warnings:?}");
+        assert_eq!(choose(Extent::All).changes.len(), 2);
     }
 
     #[test]
@@ -322,7 +366,10 @@ mod tests {
             ("default", passwords, "--users", "", "add --logins"),
             ("default", passwords, "--logins", "#old", "beside its own"),
             ("default", both, "--users", "reset #new on +get", "add --logins"),
-            ("default", both, "--logins", "reset #new #old on +get", "beside its own"),
+            ("default", both, "--logins", "#old", "add --users"),
+            ("default", both, "--no-data --logins", "#old", "beside its own"),
+            ("team", ["on #old +get", ""], "--no-data --logins", "", ""),
+            ("default", both, "--users --logins", "reset #new #old on +get", "beside its own"),
             ("default", ["off -@all", "on #new +get"], "--users", "", "set-up needs them"),
             ("default", ["on nopass +get", "on #new +get"], "--logins", "", "still need one"),
             ("shop", passwords, "--users", "", "add --logins"),

@@ -8,7 +8,7 @@ use larder_admin::restore::{Existing, Extent, Wanted, restore};
 use larder_admin::{Access, Address};
 
 use super::Target;
-use crate::profile::{Profile, find_member};
+use crate::profile::{DECLARATION_FILE, Profile, find_member};
 
 const STORE_HELP: &str = "For s3://, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL.";
 
@@ -75,11 +75,11 @@ impl Backup {
 
 impl Restore {
     /// How many of the users or options are restored, if `flag` asks for all of them.
-    fn extent(&self, flag: bool, is_implied: bool) -> Extent<'static> {
+    fn extent(&self, flag: bool) -> Extent<'static> {
         let selects = self.no_data && (self.users || self.options || self.logins);
         match flag {
             true => Extent::All,
-            false if self.data_only || (selects && !is_implied) => Extent::Nothing,
+            false if self.data_only || selects => Extent::Nothing,
             false => Extent::Usual,
         }
     }
@@ -95,12 +95,18 @@ impl Restore {
         let places = places.collect::<Result<Vec<_>, _>>()?;
         // A file that cannot be read may still hold a password that is in use.
         let is_in_profile = |user: &str| profile.is_some_and(|it| it.password(user) != Ok(None));
+        // A file that `apply` cannot read undoes nothing.
+        let declaration = profile.and_then(|it| it.read(DECLARATION_FILE).ok()?);
+        let declaration: serde_json::Value =
+            declaration.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
+        let is_declared = |part: &str| declaration.get(part).is_some_and(|it| !it.is_null());
         let wanted = Wanted {
             data: (!self.no_data).then_some(existing),
-            users: self.extent(self.users, self.logins),
-            options: self.extent(self.options, false),
+            users: self.extent(self.users),
+            options: self.extent(self.options),
             old_logins: self.logins,
             is_in_profile: &is_in_profile,
+            is_declared_in_profile: &is_declared,
         };
         conduct.run(access, address, |session| restore(session, &places, wanted))
     }

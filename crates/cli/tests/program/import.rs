@@ -284,6 +284,7 @@ fn users_are_copied_on_request_unless_that_would_change_or_open_a_login() {
     let plan = Tool::start(&folder, &format!("{line} --dry-run"))
         .ends(0, &["passwords: shop\n", "no password: bare, open.", "these names: both."]);
     assert!(!plan.contains("appendonly") && plan.contains("search-timeout '77'"), "{plan}");
+    assert!(plan.contains("Omits:  the user default, options,"), "{plan}");
     assert_eq!(target.ask("ACL USERS"), ["default"]);
 
     Tool::start(&folder, &line).ends(0, &["Copied 1 key"]);

@@ -1,7 +1,7 @@
 //! What a restore does to users and options: the cache gets its own back, and the target keeps what belongs to its set-up.
 
-use crate::harness::PROGRAM;
 use crate::harness::operated::Operated;
+use crate::harness::{PROGRAM, larder};
 
 const OPERATOR: &str = "--user larder -a same --yes";
 
@@ -92,4 +92,24 @@ fn a_declaration_restores_options_unless_it_has_its_own_and_names_what_it_leaves
         it.expect(&line, 0, &[phrase, "declared users count: team."]);
         assert_eq!(it[1].ask("CONFIG GET key-groups"), ["key-groups", groups]);
     }
+}
+
+#[test]
+fn what_was_chosen_for_the_target_outlasts_a_restore() {
+    let source = "cluster-enabled no\nmaxmemory-policy volatile-lru\ntimeout 900\nkey-groups cache db=2 evict";
+    let mut it = Operated::start("", "");
+    it.add(PROGRAM, source);
+    it.nodes.push(larder().option("maxmemory-policy", "allkeys-lru").start());
+    let place = it.folder.path("backup").display().to_string();
+    it.expect(&format!("backup @0 {place} --yes"), 0, &[]);
+    it.expect("config set @1 timeout 0 --yes", 0, &[]);
+    it.expect("key-group add @1 counters db=2 keep --yes", 0, &[]);
+
+    let phrases =
+        ["command line sets", "--options: timeout '900'", "'cache db=2 evict' is left out"];
+    it.expect(&format!("restore @1 {place} --replace --yes"), 0, &phrases);
+    let option = |name: &str| it[1].ask(["CONFIG", "GET", name]).text().replacen(name, "", 1);
+    let options = ["maxmemory-policy", "timeout", "key-groups"].map(option);
+    assert_eq!(options, [" allkeys-lru", " 0", " counters db=2 keep"]);
+    assert_eq!(it[1].figure("settings_conflicts"), 0);
 }
