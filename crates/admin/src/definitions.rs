@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use larder_cluster::NodeId;
-use larder_cluster::layout::{Address, Definitions, Difference, Health, Node, Topic, differences};
+use larder_cluster::layout::{
+    Address, Definitions, Difference, Health, Layout, Node, Topic, differences,
+};
 use larder_config::options::{self, Kind};
 use larder_protocol::response::Value;
 use larder_remote::{Connection, Error};
@@ -25,6 +27,9 @@ const PORTABLE: [&str; 7] = [
     "masteruser",
     "masterauth",
 ];
+
+/// The options in which shards may differ, because their machines do.
+const SIZES: [&str; 2] = ["maxmemory", "maxstorage"];
 
 /// A kind of definitions that every node holds for itself.
 pub(crate) struct Subject {
@@ -120,8 +125,12 @@ impl Subject {
         survey: &Survey,
         nodes: &[(NodeId, Definitions)],
     ) -> Vec<Difference> {
+        let nodes = match self.topic {
+            Topic::Options => with_relative_sizes(&survey.layout, nodes),
+            _ => nodes.to_vec(),
+        };
         let mut products: BTreeMap<String, ByNode> = BTreeMap::new();
-        for (id, own) in nodes {
+        for (id, own) in &nodes {
             let product = survey.info(*id).map(Info::product).unwrap_or_default();
             products.entry(product).or_default().push((*id, self.comparable(survey, own, false)));
         }
@@ -151,6 +160,49 @@ impl Subject {
         });
         comparable.collect()
     }
+}
+
+/// The primary of a node's shard.
+fn leader(layout: &Layout, id: NodeId) -> NodeId {
+    layout.node(id).and_then(Node::primary).unwrap_or(id)
+}
+
+/// Gives the usual size of each shard one value, so that only a node that is unlike its own shard differs. The lack of a limit is no size.
+fn with_relative_sizes(layout: &Layout, nodes: &[(NodeId, Definitions)]) -> ByNode {
+    let mut shards: BTreeMap<NodeId, Vec<&Definitions>> = BTreeMap::new();
+    for (id, own) in nodes {
+        shards.entry(leader(layout, *id)).or_default().push(own);
+    }
+    let mut relative = nodes.to_vec();
+    for (id, own) in &mut relative {
+        let shard = shards.get(&leader(layout, *id)).map_or(&[][..], Vec::as_slice);
+        for name in SIZES {
+            let values = || shard.iter().filter_map(|member| member.get(name));
+            // The earlier node wins a tie.
+            let usual =
+                values().rev().max_by_key(|value| values().filter(|it| it == value).count());
+            if let Some(value) = own.get_mut(name).filter(|it| Some(&**it) == usual && *it != "0") {
+                "that of its shard".clone_into(value);
+            }
+        }
+    }
+    relative
+}
+
+/// A digest of options includes `maxmemory`, so it can be compared only among shards of one size.
+fn differences_by_size(layout: &Layout, digests: &[(NodeId, Definitions)]) -> Vec<Difference> {
+    let mut groups: BTreeMap<Option<NodeId>, ByNode> = BTreeMap::new();
+    for entry in digests {
+        let own = layout.node(leader(layout, entry.0)).map(|it| it.memory).unwrap_or_default();
+        let is_alike = |other: &&Node| {
+            let other = &other.memory;
+            own.limit.zip(other.limit).is_none()
+                || !(own.is_smaller_than(other) || other.is_smaller_than(&own))
+        };
+        let first = layout.owners().find(is_alike).map(|it| it.id);
+        groups.entry(first).or_default().push(entry.clone());
+    }
+    groups.values().flat_map(|group| differences(Topic::Options, group)).collect()
 }
 
 /// The answers of those nodes that answer.
@@ -245,6 +297,7 @@ impl Pool {
                 subject.compare(survey, &all)
             }
             _ if has_secrets && keyed > 0 && keyed < known.len() => Vec::new(),
+            _ if subject.topic == Topic::Options => differences_by_size(&survey.layout, &known),
             _ => by_digest,
         }
     }
@@ -315,6 +368,31 @@ mod tests {
             assert_eq!(is_secret_option(row.name), row.kind == Kind::Secret, "{}", row.name);
         }
         assert!(is_secret_option("PrimaryAuth") && is_secret_option("module.api-secret"));
+    }
+
+    #[test]
+    fn sizes_count_as_a_difference_only_within_a_shard() {
+        let id = |number: usize| NodeId::parse(format!("{number:040}").as_bytes()).unwrap();
+        // The nodes that differ in two shards of three: by their options, and by their digests.
+        let differing = |sizes: [u64; 6]| {
+            let (mut layout, mut nodes) = (Layout::default(), ByNode::new());
+            for (number, size) in sizes.into_iter().enumerate() {
+                let mut node = Node::new(id(number), Address::new(format!("10.0.0.{number}"), 1));
+                node.memory.limit = Some(size).filter(|size| *size > 0);
+                layout.nodes.push(node);
+                nodes.push((id(number), [("maxmemory".to_owned(), size.to_string())].into()));
+            }
+            for (first, slots) in [(0, 0..=9), (3, 10..=16383)] {
+                layout.nodes[first].slots = larder_cluster::SlotSet::of_range(slots);
+                (1..3).for_each(|next| layout.set_primary(id(first + next), id(first)));
+            }
+            let by_options = differences(Topic::Options, &with_relative_sizes(&layout, &nodes));
+            [by_options, differences_by_size(&layout, &nodes)]
+                .map(|found| found.into_iter().flat_map(|it| it.nodes).collect::<Vec<_>>())
+        };
+        assert_eq!(differing([80, 80, 80, 30, 30, 30]), [[], []]);
+        assert_eq!(differing([80, 80, 80, 30, 80, 30]), [[id(4)], [id(4)]]);
+        assert_eq!(differing([80, 80, 80, 0, 0, 0]), [[3, 4, 5].map(id); 2]);
     }
 
     #[test]

@@ -283,7 +283,8 @@ fn plan_all(
     let removal = rest.pop_if(|_| !leaving.is_empty());
     plan.tasks.splice(0..0, joining.before);
     if !steps::strangers(session.survey()).is_empty() {
-        let joined = if new.is_empty() { ids } else { new };
+        // In a new cluster, the node that was asked first is no more a member than the others.
+        let joined = if new.is_empty() || assigned > 0 { ids } else { new };
         plan.tasks.push(steps::task(&before, Step::Join(joined.to_vec())));
     }
     plan.tasks.extend(joining.after);

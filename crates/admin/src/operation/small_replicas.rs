@@ -1,6 +1,8 @@
 //! What a plan does to replicas that are smaller than their primaries. A replica evicts nothing, so it outgrows its limit, and
 //! evicts the excess only once it is promoted. It must never change a node.
 
+use std::collections::BTreeMap;
+
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Layout, Memory, Node};
 
@@ -28,6 +30,18 @@ pub(super) fn assume_limits(
         node.memory = info.memory();
     }
     Ok(())
+}
+
+/// A replica that gets another primary holds no more afterwards than that one does.
+pub(super) fn assume_synced(before: &Layout, after: &mut Layout) {
+    for node in after.nodes.clone() {
+        if node.primary() != before.node(node.id).and_then(Node::primary)
+            && let Some(primary) = node.primary().and_then(|id| after.node(id)).map(|it| it.memory)
+            && let Some(own) = after.node_mut(node.id).map(|it| &mut it.memory)
+        {
+            own.used = own.used.min(primary.held()).min(primary.room().unwrap_or(u64::MAX));
+        }
+    }
 }
 
 /// A replica and its primary, at the step that makes it a replica or promotes it.
@@ -88,11 +102,21 @@ pub(super) fn require_consent(session: &Session, draft: &Draft) -> Result<(), Fa
     if session.options.allows_small_replica {
         return Ok(());
     }
-    let (before, mut lines, mut fitting) = (session.layout(), Vec::new(), u64::MAX);
+    refusal(session.layout(), draft).map_or(Ok(()), Err)
+}
+
+fn refusal(before: &Layout, draft: &Draft) -> Option<Failure> {
+    let (mut lines, mut fitting, mut stays_small) = (Vec::new(), u64::MAX, false);
+    let mut excess: BTreeMap<NodeId, u64> = BTreeMap::new();
     for pair in pairs(before, draft).iter().filter(|pair| !pair.is_promoted) {
         let needed = match outgrown_by(&draft.layout, pair.replica) {
-            Some(primary) => format!("{} may fill {}", primary.address, room(&primary.memory)),
+            Some(primary) => {
+                stays_small = true;
+                format!("{} may fill {}", primary.address, room(&primary.memory))
+            }
             None if pair.overflows() => {
+                let most = excess.entry(pair.primary).or_default();
+                *most = (*most).max(pair.of_primary.held() - pair.own.room().unwrap_or(0));
                 format!("{} holds {}", before.name(pair.primary), mib(pair.of_primary.held()))
             }
             None => continue,
@@ -102,17 +126,51 @@ pub(super) fn require_consent(session: &Session, draft: &Draft) -> Result<(), Fa
         fitting = fitting.min(pair.own.room().unwrap_or(u64::MAX) - pair.own.disk);
     }
     if lines.is_empty() {
-        return Ok(());
+        return None;
     }
-    let problem = format!(
-        "The plan gives a shard a replica that is too small. A replica does not evict, so it can run out of memory.\n  - {}",
-        lines.join("\n  - ")
-    );
-    Err(Failure::new(problem).advise(format!(
-        "Give each shard machines of one size, or first set maxmemory to {}mb on all nodes with `larder cluster config set`. To go on \
+    let (problem, cure) = match stays_small {
+        true => (
+            "The plan gives a shard a replica that is too small. A replica does not evict, so it can run out of memory.".to_owned(),
+            "Give each shard machines of one size",
+        ),
+        false => (
+            format!(
+                "The data does not fit the new machines. About {} would be evicted when they take over. Until then they are replicas, which \
+                 do not evict, so they can run out of memory.",
+                mib(excess.values().sum())
+            ),
+            "Use larger machines",
+        ),
+    };
+    Some(Failure::new(format!("{problem}\n  - {}", lines.join("\n  - "))).advise(format!(
+        "{cure}, or first set maxmemory to {}mb on all nodes with `larder cluster config set`, which evicts what does not fit. To go on \
          as it is, add --allow-small-replica, or set allowSmallReplica in the file or the chart.",
         fitting >> 20
     )))
+}
+
+/// Names each shard that the plan forms or changes, and whose primary leaves memory of its replicas unused.
+fn capped_shards(draft: &Draft) -> impl Iterator<Item = String> {
+    let is_changed = |id: NodeId| {
+        draft.steps.iter().any(|step| {
+            matches!(*step, Step::Replicate { node, .. } | Step::FailOver(node, _) if node == id)
+        })
+    };
+    draft.layout.owners().filter_map(move |primary| {
+        let replicas = || draft.layout.replicas_of(primary.id);
+        let largest = replicas().max_by_key(|it| it.memory.room())?;
+        let is_new = replicas().chain([primary]).any(|it| is_changed(it.id));
+        (is_new && primary.memory.is_smaller_than(&largest.memory)).then(|| {
+            format!(
+                "The shard of {} can hold only {}, the size of that node, although its replica {} has room for {}. To use all memory, \
+                 give the shard machines of one size.",
+                primary.address,
+                room(&primary.memory),
+                largest.address,
+                room(&largest.memory)
+            )
+        })
+    })
 }
 
 /// Warns of replicas that are too small only while the plan runs, and of those that evict when it promotes them. The findings of
@@ -138,5 +196,70 @@ pub(super) fn warnings(before: &Layout, draft: &Draft) -> Vec<String> {
             true | false => None,
         }
     };
-    pairs(before, draft).iter().filter_map(warning).collect()
+    pairs(before, draft).iter().filter_map(warning).chain(capped_shards(draft)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_cluster::SlotSet;
+    use larder_cluster::layout::Address;
+
+    use super::*;
+    use crate::plan::FailoverMode;
+
+    fn id(number: usize) -> NodeId {
+        NodeId::parse(format!("{number:040}").as_bytes()).unwrap()
+    }
+
+    /// Nodes with their limit and use in MiB. The first has all slots.
+    fn machines(sizes: &[(u64, u64)]) -> Layout {
+        let mut layout = Layout::default();
+        for (number, (limit, used)) in sizes.iter().enumerate() {
+            let memory = Memory { limit: Some(limit << 20), used: used << 20, ..Memory::default() };
+            let address = Address::new(format!("10.0.0.{number}"), 6379);
+            layout.nodes.push(Node { memory, ..Node::new(id(number), address) });
+        }
+        layout.nodes[0].slots = SlotSet::all();
+        layout
+    }
+
+    fn replicating(before: &Layout, node: usize, primary: usize) -> Draft {
+        let mut draft = Draft::new(before.clone());
+        draft.push(Step::Replicate { node: id(node), primary: id(primary) });
+        draft
+    }
+
+    #[test]
+    fn a_plan_says_once_that_the_smallest_machine_caps_its_shard() {
+        let before = machines(&[(30, 0), (80, 0)]);
+        let draft = replicating(&before, 1, 0);
+        assert!(warnings(&before, &draft).concat().contains("can hold only 30.0 MiB"));
+        assert!(warnings(&draft.layout, &Draft::new(draft.layout.clone())).is_empty());
+    }
+
+    #[test]
+    fn a_move_to_smaller_machines_is_refused_for_what_it_evicts() {
+        let before = machines(&[(80, 53), (30, 0), (30, 0)]);
+        let mut draft = replicating(&before, 1, 0);
+        draft.push(Step::Replicate { node: id(2), primary: id(0) });
+        let said = |draft: &Draft| format!("{:?}", refusal(&before, draft).unwrap());
+        assert!(said(&draft).contains("machines of one size"));
+        draft.push(Step::FailOver(id(1), FailoverMode::Coordinated));
+        draft.push(Step::Forget(vec![id(0)]));
+        let said = said(&draft);
+        assert!(
+            said.contains("About 23.0 MiB would be evicted") && said.contains("to 30mb"),
+            "{said}"
+        );
+        assert!(!said.contains("one size"), "{said}");
+    }
+
+    #[test]
+    fn a_replica_that_moves_to_a_primary_of_its_size_is_no_longer_outgrown() {
+        let before = replicating(&machines(&[(80, 70), (30, 70), (30, 25)]), 1, 0).layout;
+        let said =
+            |draft: &Draft| crate::operation::steps::plan_of(&before, draft).warnings.concat();
+        assert!(said(&Draft::new(before.clone())).contains("has outgrown"));
+        assert!(!said(&replicating(&before, 1, 2)).contains("has outgrown"));
+    }
 }

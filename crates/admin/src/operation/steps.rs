@@ -98,6 +98,7 @@ pub(super) fn plan_of<'a>(before: &Layout, draft: &Draft) -> Plan<'a> {
         // The code describes the node as it is now. A failing disk outlasts the plan, but READONLY and NOREPLICAS depend on roles.
         node.write_refusal.take_if(|code| code != "MISCONF" && code != "DISKHANG");
     }
+    small_replicas::assume_synced(before, &mut after);
     let risks = after.findings().into_iter().filter(|it| it.verdict != Verdict::Healthy);
     Plan {
         tasks: draft.steps.iter().map(|step| task(before, step.clone())).collect(),

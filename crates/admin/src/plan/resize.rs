@@ -8,7 +8,7 @@ use larder_cluster::{NodeId, SlotSet};
 use super::draft::{Draft, Step, stays};
 use super::goal::{Goal, reach};
 use super::placement::{choose_primaries, spread_primaries};
-use super::sizes::WantedSizes;
+use super::sizes::{self, WantedSizes};
 
 /// With fewer shards, no majority is left when one primary fails.
 const SHARDS_FOR_FAILOVER: usize = 3;
@@ -78,31 +78,40 @@ pub(super) fn assign_shares(
     shards: usize,
     replicas: usize,
 ) -> Result<(), Refusal> {
-    let edge = |shard: usize| u16::try_from(Slot::COUNT * shard / shards).unwrap_or(u16::MAX);
-    let mut open: Vec<SlotSet> =
-        (0..shards).map(|shard| SlotSet::of_range(edge(shard)..=edge(shard + 1) - 1)).collect();
-    if draft.layout.unassigned().is_empty() && draft.owners().len() == shards {
-        open.clear();
-    } else {
-        for owner in draft.layout.owners() {
-            let Some(at) = open.iter().position(|slots| *slots == owner.slots) else {
-                let (node, slots) = (owner.address.to_string(), ranges_text(&owner.slots));
-                return Err(Refusal::OwnsSlots { node, slots, shards });
-            };
-            open.remove(at);
-        }
-    }
     let (layout, owners) = (&draft.layout, draft.owners());
-    let sizes = WantedSizes::of(layout, &owners, &[], replicas + 1);
-    let mut chosen = choose_primaries(layout, &owners, &idle(draft), open.len(), sizes);
+    let wanted = WantedSizes::of(layout, &owners, &[], replicas + 1);
+    let count = shards.saturating_sub(owners.len());
+    let mut chosen = choose_primaries(layout, &owners, &idle(draft), count, wanted);
+    chosen.compact_sort_by_key(|id| layout.node(*id).map(|node| node.address.clone()));
+    let open = match sizes::shares(layout, &chosen).filter(|_| chosen.len() == count) {
+        Some(shares) => shares,
+        None => equal_shares(layout, shards)?,
+    };
     if chosen.len() < open.len() {
         return Err(Refusal::TooFewNodes { nodes: chosen.len(), replicas });
     }
-    chosen.compact_sort_by_key(|id| draft.layout.node(*id).map(|node| node.address.clone()));
     for (node, slots) in chosen.into_iter().zip(open) {
         draft.push(Step::Assign { node, slots });
     }
     Ok(())
+}
+
+/// Those of so many equal ranges that have no owner yet.
+fn equal_shares(layout: &Layout, shards: usize) -> Result<Vec<SlotSet>, Refusal> {
+    if layout.unassigned().is_empty() && layout.owners().count() == shards {
+        return Ok(Vec::new());
+    }
+    let edge = |shard: usize| u16::try_from(Slot::COUNT * shard / shards).unwrap_or(u16::MAX);
+    let mut open: Vec<SlotSet> =
+        (0..shards).map(|shard| SlotSet::of_range(edge(shard)..=edge(shard + 1) - 1)).collect();
+    for owner in layout.owners() {
+        let Some(at) = open.iter().position(|slots| *slots == owner.slots) else {
+            let (node, slots) = (owner.address.to_string(), ranges_text(&owner.slots));
+            return Err(Refusal::OwnsSlots { node, slots, shards });
+        };
+        open.remove(at);
+    }
+    Ok(open)
 }
 
 /// The primaries without slots.

@@ -46,13 +46,14 @@ impl Shape {
 pub fn reshape(draft: &mut Draft, shape: Shape, leaving: &[NodeId]) -> Result<(), Refusal> {
     shape.require_nodes(draft.layout.nodes.iter().filter(|node| stays(node, leaving)).count())?;
     let slots = draft.layout.unassigned();
-    let is_unfinished = draft.is_resizing || !slots.is_empty();
+    let mut is_unfinished = draft.is_resizing;
     if !slots.is_empty()
         && let Err(refusal) = assign_shares(draft, shape.shards, shape.replicas)
     {
         // The creation of another shape was interrupted. Moves correct the shares once all slots are served.
         let node = draft.owners().first().copied().ok_or(refusal)?;
         draft.push(Step::Assign { node, slots });
+        is_unfinished = true;
     }
 
     let owners: Vec<NodeId> =

@@ -1,8 +1,9 @@
 //! What the sizes of the machines mean for a placement. A replica holds all that its primary does, so a shard is best made of equal
 //! machines, and is otherwise best led by its smallest. It must never weigh zones, or do I/O.
 
-use larder_cluster::NodeId;
+use larder_base::Slot;
 use larder_cluster::layout::{Layout, Memory, Node};
+use larder_cluster::{NodeId, SlotSet};
 
 use super::draft::stays;
 
@@ -12,6 +13,45 @@ const SMALLER_REPLICA: usize = 8;
 /// Whether two nodes are known to be of different sizes.
 pub(super) fn differ(a: &Memory, b: &Memory) -> bool {
     a.is_smaller_than(b) || b.is_smaller_than(a)
+}
+
+/// Divides the slots without an owner among the `new` primaries of a new cluster, by their room for data. `None` if all primaries
+/// are of one size, if one has no `maxmemory`, or if the present owners cannot come from an interrupted run of this division.
+pub(super) fn shares(layout: &Layout, new: &[NodeId]) -> Option<Vec<SlotSet>> {
+    let new: Vec<&Node> = new.iter().filter_map(|id| layout.node(*id)).collect();
+    let all = || layout.owners().chain(new.iter().copied());
+    let open = layout.unassigned();
+    if !(1..=open.len()).contains(&new.len())
+        || all().any(|node| node.memory.limit.is_none())
+        || !all().any(|a| all().any(|b| differ(&a.memory, &b.memory)))
+    {
+        return None;
+    }
+    // What an empty node uses is not available for data.
+    let weight = |node: &Node| {
+        u128::from(node.memory.room().unwrap_or(0).saturating_sub(node.memory.used).max(1))
+    };
+    let part = |count: usize, node: &Node, total: u128| {
+        usize::try_from(count as u128 * weight(node) / total).unwrap_or(count)
+    };
+    let total = all().map(weight).sum();
+    // The use of a node varies a little between two runs.
+    let has_share = |owner: &Node| {
+        let share = part(Slot::COUNT, owner, total);
+        owner.slots.len().abs_diff(share) <= 1 + share / 4
+    };
+    if !layout.owners().all(has_share) {
+        return None;
+    }
+    // Each shard gets one slot beforehand, so that none stays without.
+    let (mut slots, mut spare) = (open.iter(), open.len() - new.len());
+    let mut rest: u128 = new.iter().copied().map(weight).sum();
+    let share = |node: &&Node| {
+        let count = part(spare, node, rest);
+        (spare, rest) = (spare - count, rest - weight(node));
+        slots.by_ref().take(count + 1).collect()
+    };
+    Some(new.iter().map(share).collect())
 }
 
 /// How badly the members of a shard match; 0 if they are of one size.

@@ -68,3 +68,24 @@ fn a_move_to_a_smaller_machine_needs_consent_only_if_the_data_does_not_fit() {
     it.expect(line, 1, &["its primary @0 holds", "--allow-small-replica"]);
     it.expect(&format!("{line} --allow-small-replica"), 0, &["node @1 will evict about"]);
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_new_cluster_of_unequal_shards_is_balanced_and_takes_the_backup_of_one_shard() {
+    let mut it = machines(&[64]);
+    for size in [80, 25] {
+        it.add(PROGRAM, &format!("workers 1\nmaxmemory-policy allkeys-lru\nmaxmemory {size}mb"));
+    }
+    let said = it.expect("apply @1 @2 --shards 2 --replicas 0 --yes", 0, &["Join @1, @2 to"]);
+    assert!(!said.contains("Move") && !said.contains("differ"), "{said}");
+    assert!(!it.expect("rebalance @1 --dry-run", 0, &[]).contains("Move"));
+    assert!(!it.expect("status @1 --json", 1, &[]).contains("options_differ"));
+
+    let place = it.folder.path("backup").display().to_string();
+    it.expect(&format!("backup @0 {place} --yes"), 0, &[]);
+    it.expect(
+        &format!("restore @1 {place} --dry-run"),
+        0,
+        &["CROSSSLOT", "forward-split-transactions"],
+    );
+}

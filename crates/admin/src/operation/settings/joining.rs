@@ -266,16 +266,11 @@ fn warn_of_differences(session: &mut Session, new: &[NodeId], held: &Held) -> Ve
             all.into_iter().partition(|(id, _)| new.contains(id));
         for newcomer in newcomers {
             let id = newcomer.0;
-            // `maxmemory 70%` is one setting, but CONFIG GET shows the bytes of each machine.
-            let share = memory_percent(&survey, id);
-            let has_same_share = share.is_some()
-                && members.iter().all(|(member, _)| memory_percent(&survey, *member) == share);
             let is_covered = |topic, name: &String| match topic {
                 _ if survey.settings_state(id).is_none() => false,
                 Topic::Users => held.users.contains_key(name),
                 _ => {
                     held.options.contains_key(name)
-                        || name == "maxmemory" && has_same_share
                         || name == larder_config::user_limits::OPTION && !held.limited.is_empty()
                 }
             };
@@ -294,11 +289,4 @@ fn warn_of_differences(session: &mut Session, new: &[NodeId], held: &Held) -> Ve
         format!("Afterwards: {}", Difference { topic, nodes, names }.sentence(&survey.layout))
     }));
     warnings
-}
-
-/// The share of its machine's memory that a node's `maxmemory` is, in whole percent.
-fn memory_percent(survey: &Survey, id: NodeId) -> Option<u64> {
-    let info = survey.info(id)?;
-    let (limit, machine) = (info.memory_limit()?, info.machine_memory()?);
-    Some(limit.saturating_mul(100).saturating_add(machine / 2) / machine)
 }

@@ -125,3 +125,18 @@ fn replicas_that_are_too_small_are_swapped_with_those_that_fit() {
     let shape = Shape { shards: 2, replicas: 2 };
     assert_eq!(planned(&layout, |draft| reshape(draft, shape, &[]).unwrap()).steps, []);
 }
+
+#[test]
+fn a_new_cluster_shares_its_slots_by_size() {
+    let machines = [(0, LARGE), (1, LARGE), (2, LARGE), (0, SMALL), (1, SMALL), (2, SMALL)];
+    let (start, _) = with_machines(Layout::default(), &machines);
+    assert!(!planned(&start, applying(2, 2, &[])).has_moves());
+    for cut in 0..4 {
+        let applied = interrupted(&start, cut, applying(2, 2, &[]));
+        let created = interrupted(&start, cut, |draft| create(draft, Some(2)).unwrap());
+        for owner in applied.owners().chain(created.owners()) {
+            let percent = (owner.slots.len() * 100 + Slot::COUNT / 2) / Slot::COUNT;
+            assert_eq!(percent, if owner.memory.limit >= Some(LARGE) { 80 } else { 20 });
+        }
+    }
+}
