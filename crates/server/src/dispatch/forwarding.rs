@@ -9,6 +9,7 @@ use larder_commands::Args;
 use larder_commands::rules::Forwarding;
 use larder_engine::Engine;
 use larder_engine::registry::Entry;
+use larder_engine::restrictions::Restriction;
 use larder_forward::plan::message_slot;
 use larder_forward::request::{Request, Route};
 use larder_forward::scan;
@@ -20,6 +21,10 @@ use larder_script::ScriptDigest;
 use super::queue;
 use crate::client::session::{Multi, PortRole, Session, Via};
 use crate::server::Server;
+
+/// The restrictions under which a replica has no copy to serve.
+pub(super) const LACKING_COPY: [Restriction; 3] =
+    [Restriction::Loading, Restriction::Stale, Restriction::Inconsistent];
 
 /// Where a request runs.
 pub(super) enum Site {
@@ -53,7 +58,7 @@ pub(super) fn of_request(
         return Site::Here;
     }
     // The routing table learns a moment later that a sync has begun.
-    let lacks_copy = server.node.engine.restrictions.has_any(super::gates::LACKING_COPY);
+    let lacks_copy = server.node.engine.restrictions.has_any(LACKING_COPY);
     let port = if lacks_copy { PortRole::General } else { session.port };
     let here = Here {
         server,

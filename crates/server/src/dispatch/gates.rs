@@ -73,9 +73,6 @@ pub(super) const REFUSING_READS: [Restriction; 5] = [
     Restriction::Inconsistent,
     Restriction::Comparing,
 ];
-/// The restrictions under which a replica has no copy to serve.
-pub(super) const LACKING_COPY: [Restriction; 3] =
-    [Restriction::Loading, Restriction::Stale, Restriction::Inconsistent];
 /// The restrictions under which writes may be refused.
 pub(super) const REFUSING_WRITES: [Restriction; 4] = [
     Restriction::ReadOnly,
@@ -178,7 +175,7 @@ pub fn check_state(
     // A replica forwards requests while it lacks its copy, so these ports are healthy.
     if session.via == Via::Forwarding
         && entry.command.rules.has(Special::HealthCheck)
-        && restrictions.has_any(LACKING_COPY)
+        && restrictions.has_any(super::forwarding::LACKING_COPY)
         && server.replication.is_replica()
         && server.cluster.is_started()
     {
