@@ -41,8 +41,9 @@ impl Pool {
     /// # Errors
     /// The node does not answer, or the user may not run INFO and CLUSTER NODES.
     pub fn inspect_alone(&mut self, address: &Address) -> Result<(Node, NodeState), Error> {
+        let with_migrations = self.asks_for_migrations;
         let connection = self.connection(address)?;
-        let (state, peer) = (inspect(connection)?, connection.peer());
+        let (state, peer) = (inspect(connection, with_migrations)?, connection.peer());
         let Some(line) = state.myself() else {
             let id = standalone::identity(address, state.info.as_ref());
             return Ok((Node::new(id, address.clone()), state));
@@ -54,8 +55,9 @@ impl Pool {
 
     /// The same without a substitute, for callers that visit several clusters.
     pub(crate) fn survey_from(&mut self, seed: &Address) -> Result<Survey, Error> {
+        let with_migrations = self.asks_for_migrations;
         let connection = self.connection(seed)?;
-        let first = inspect(connection)?;
+        let first = inspect(connection, with_migrations)?;
         if let Some(info) = first.info.as_ref().filter(|info| info.is_forwarding_port()) {
             return self.survey_behind(seed, info);
         }
@@ -73,7 +75,8 @@ impl Pool {
         let mut others: Vec<&mut Node> =
             nodes.iter_mut().filter(|node| node.id != me && node.address.is_known()).collect();
         let addresses: Vec<Address> = others.iter().map(|node| node.address.clone()).collect();
-        for (node, answer) in others.iter_mut().zip(self.each(&addresses, inspect_member)) {
+        let answers = self.each(&addresses, |it| inspect_member(it, with_migrations));
+        for (node, answer) in others.iter_mut().zip(answers) {
             let state = accept(node, answer);
             states.insert(node.id, state);
         }
@@ -143,7 +146,7 @@ impl Pool {
 }
 
 /// Asks one node about itself. The view of a standalone server is empty.
-fn inspect(connection: &mut Connection) -> Result<NodeState, Error> {
+fn inspect(connection: &mut Connection, with_migrations: bool) -> Result<NodeState, Error> {
     let info = Info::parse(&connection.text(&["INFO"])?);
     if info.text("cluster_enabled") != "1" {
         return Ok(NodeState { info: Some(info), ..NodeState::default() });
@@ -161,7 +164,8 @@ fn inspect(connection: &mut Connection) -> Result<NodeState, Error> {
     // Asking a server that lacks the command would raise its error counters with every survey.
     let valkey = info.text("valkey_version").split('.').next().and_then(|it| it.parse().ok());
     let may_know = !info.text("larder_version").is_empty() || valkey >= Some(9_u32);
-    let migrations = match may_know.then(|| connection.call(&["CLUSTER", "GETSLOTMIGRATIONS"])) {
+    let asks = with_migrations && may_know;
+    let migrations = match asks.then(|| connection.call(&["CLUSTER", "GETSLOTMIGRATIONS"])) {
         Some(Ok(reply)) => Some(Migration::list(&reply)),
         Some(Err(error)) if error.reply().is_none() => return Err(error),
         _ => None,
@@ -177,8 +181,8 @@ fn inspect(connection: &mut Connection) -> Result<NodeState, Error> {
 }
 
 /// The same for a member that may be loading its files, and whose progress is then of interest.
-fn inspect_member(connection: &mut Connection) -> Result<NodeState, Error> {
-    match inspect(connection) {
+fn inspect_member(connection: &mut Connection, with_migrations: bool) -> Result<NodeState, Error> {
+    match inspect(connection, with_migrations) {
         Err(error) if error.has_code("LOADING") => {
             let starting_info = connection.text(&["INFO"]).ok().map(|text| Info::parse(&text));
             Ok(NodeState { starting_info, ..NodeState::failed(&error) })

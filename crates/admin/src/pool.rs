@@ -18,6 +18,8 @@ pub struct Pool {
     connections: BTreeMap<Address, Connection>,
     /// The nodes that answered the last survey. The next one starts from them if its seed is gone.
     pub(crate) members: Vec<Address>,
+    /// Whether a survey sends CLUSTER GETSLOTMIGRATIONS.
+    pub(crate) asks_for_migrations: bool,
 }
 
 /// What is needed to open a connection.
@@ -53,7 +55,17 @@ impl Pool {
             alternatives,
             logins_for: None,
         };
-        Pool { dialer, connections: BTreeMap::new(), members: Vec::new() }
+        Pool {
+            dialer,
+            connections: BTreeMap::new(),
+            members: Vec::new(),
+            asks_for_migrations: true,
+        }
+    }
+
+    /// Sets whether surveys ask for slot migrations. For a user without that right, each question would enter the ACL log.
+    pub fn ask_for_migrations(&mut self, asks: bool) {
+        self.asks_for_migrations = asks;
     }
 
     /// Makes the pool one for several clusters, each with a login of its own.

@@ -1,10 +1,12 @@
 // Turns the counters of successive refreshes into rates, and keeps the last hour for the charts.
 
-/** @import { Details, Point, Status } from "./types" */
+/** @import { Details, Point, Status, TimelineEvent } from "./types" */
 
 const KEPT_MS = 60 * 60_000;
 /** Between refreshes that are further apart, the samples of the nodes show more. */
 const GAP_SECONDS = 12;
+/** The samples of the nodes show a change of role within this time. */
+const SAMPLE_DELAY_MS = 6000;
 const USER_PREFIX = "userstat_";
 
 export class History {
@@ -23,6 +25,9 @@ export class History {
   add(status) {
     const pairs = this.#last ? comparable(this.#last, status) : [];
     const seconds = (status.time_ms - (this.#last?.time_ms ?? 0)) / 1000;
+    // A node that has just started may have missed a failover.
+    const started = status.events.at(-1)?.time_ms ?? 0;
+    this.lacksPast ||= (this.#last?.time_ms ?? 0) < started + SAMPLE_DELAY_MS;
     this.#last = status;
     this.lacksPast ||= seconds > GAP_SECONDS;
     this.rates = new Map();
@@ -62,6 +67,22 @@ export class History {
     const [first, last] = [past[0].time, past[past.length - 1].time];
     const own = this.points.filter((point) => point.requests !== null);
     this.points = [...own.filter(({ time }) => time < first), ...past, ...own.filter(({ time }) => time > last)];
+  }
+
+  /**
+   * A node's timeline, with the failovers that only the samples show, such as the one that its own crash caused.
+   * @param {TimelineEvent[]} events
+   * @returns {TimelineEvent[]}
+   */
+  withFailovers(events) {
+    const started = events.at(-1)?.time_ms;
+    if (started === undefined) return events;
+    const isKnown = (/** @type {number} */ time) => events.some((event) => event.kind === "failover" && Math.abs(event.time_ms - time) < SAMPLE_DELAY_MS);
+    /** @type {TimelineEvent[]} */
+    const missed = this.points
+      .filter(({ time, promoted }) => promoted && time < started + SAMPLE_DELAY_MS && !isKnown(time))
+      .flatMap(({ time, promoted = [] }) => promoted.map((node) => ({ time_ms: time, kind: "failover", text: `${node} became a primary.` })));
+    return [...events, ...missed].sort((a, b) => b.time_ms - a.time_ms);
   }
 }
 

@@ -63,7 +63,8 @@ function mount(panel) {
 
 /** @param {Status} status */
 function show(status) {
-  view = { status, points: [...history.points], rates: history.rates, userRates: history.userRates, shards: shardsOf(status.survey) };
+  const events = history.withFailovers(status.events);
+  view = { status: { ...status, events }, points: [...history.points], rates: history.rates, userRates: history.userRates, shards: shardsOf(status.survey) };
   const own = status.survey.nodes.find((node) => node.id === status.node);
   update(byId("source"), own ? `seen from ${own.address}` : "");
   update(byId("updated"), `Updated ${format.time(status.time_ms)}`);

@@ -152,6 +152,8 @@ export interface Point {
   evictions: number | null;
   errors: number | null;
   oomErrors: number | null;
+  /** The addresses of the replicas that became primaries. */
+  promoted?: string[];
 }
 
 export interface Shard {

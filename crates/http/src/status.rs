@@ -132,6 +132,7 @@ fn survey_all(
     let viewer = &request.admitted.viewer;
     let (seed, access) = login_for_peers(host, &request.admitted, request.local)?;
     pools.with(access, |pool| {
+        pool.ask_for_migrations(viewer.may_run(&["CLUSTER", "GETSLOTMIGRATIONS"]));
         let mut survey = pool.survey(&seed).map_err(|error| error.to_string())?;
         // The survey starts from another node while this one does not answer clients.
         survey.seed = host.id().filter(|id| survey.states.contains_key(id)).unwrap_or(survey.seed);

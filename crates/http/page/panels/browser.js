@@ -14,7 +14,7 @@ const SHORTENED = /\.\.\. \(\d+ more bytes\)$/;
 
 /** @type {(FoundKeys & { pattern: string, db: number, isBusy: boolean, problem: string }) | null} */
 let search = null;
-/** @type {{ name: string, db: number, key: KeyValue | null, problem: string } | null} */
+/** @type {{ name: string, db: number, key: KeyValue | null, readAt: number, problem: string } | null} */
 let opened = null;
 
 /**
@@ -116,7 +116,7 @@ async function goOn(redraw) {
  */
 async function open(name, db, redraw) {
   /** @type {NonNullable<typeof opened>} */
-  const own = { name, db, key: null, problem: "" };
+  const own = { name, db, key: null, readAt: Date.now(), problem: "" };
   opened = own;
   redraw();
   try {
@@ -165,12 +165,13 @@ function found() {
 
 function details() {
   if (!opened) return null;
-  const { name, db, key } = opened;
+  const { name, db, key, readAt } = opened;
   const title = html("h3", {}, html("code", {}, name || "(empty name)"), db > 0 && html("span", { class: "tag" }, `db ${db}`));
   /** @type {Child} */
   let content = opened.problem ? problem(opened.problem) : empty("Reading…");
   if (key) content = key.kind === "none" ? empty("This key does not exist any more.") : [facts(key), value(key)];
-  return html("div", { class: "key" }, title, content);
+  const again = html("button", { type: "button", "data-key": name, "data-db": db }, "Read again");
+  return html("div", { class: "key" }, title, content, key && html("p", { class: "note" }, `As of ${format.time(readAt)}. `, again));
 }
 
 /** @param {KeyValue} key */

@@ -8,7 +8,7 @@ import * as format from "../format.js";
 /**
  * @typedef {object} Figure
  * @property {string} title
- * @property {[field: keyof Point, label: string][]} series
+ * @property {[field: Exclude<keyof Point, "promoted">, label: string][]} series
  * @property {format.Format} format
  * @property {(highest: number) => number} top The upper end of the scale.
  */

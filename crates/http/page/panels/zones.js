@@ -43,7 +43,7 @@ function shardHead(shard, { status }) {
     { scope: "row" },
     html("span", { class: "swatch" }, shard.name),
     status.survey.mode === "cluster" && shard.slotCount > 0 && html("small", {}, format.slotRanges(shard.slots)),
-    shard.slotCount > 0 && keys !== undefined && html("small", {}, `${format.count(keys)} keys`),
+    shard.slotCount > 0 && keys !== undefined && html("small", {}, `${format.count(keys)} ${keys === 1 ? "key" : "keys"}`),
   );
 }
 

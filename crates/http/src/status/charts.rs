@@ -29,6 +29,9 @@ struct Point {
     evictions: f64,
     errors: f64,
     oom_errors: f64,
+    /// The replicas that became primaries. A node's own timeline lacks the failovers from before its start.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    promoted: Vec<String>,
 }
 
 /// The points as JSON. It blocks while other nodes answer, and leaves out those that do not.
@@ -41,6 +44,7 @@ pub fn read(host: &dyn Host, pools: &Pools, request: &Request) -> Option<String>
         && let Ok((seed, access)) = login_for_peers(host, &request.admitted, request.local)
     {
         pools.with(access, |pool| {
+            pool.ask_for_migrations(false);
             let Ok(survey) = pool.survey(&seed) else { return };
             own_shard = shard_of(&survey, own.seed);
             let others = survey.layout.nodes.iter().filter(|node| node.id != own.seed);
@@ -49,12 +53,12 @@ pub fn read(host: &dyn Host, pools: &Pools, request: &Request) -> Option<String>
                 let addresses: Vec<Address> = nodes.iter().map(|it| it.address.clone()).collect();
                 let replies = pool.each(&addresses, |connection| connection.text(&QUESTION));
                 for (node, lines) in nodes.iter().zip(replies) {
-                    sums.add(shard_of(&survey, node.id), &lines.unwrap_or_default());
+                    sums.add(&node.address, shard_of(&survey, node.id), &lines.unwrap_or_default());
                 }
             }
         });
     }
-    sums.add(own_shard, text(&viewer.read(&QUESTION)?));
+    sums.add(&own.layout.node(own.seed)?.address, own_shard, text(&viewer.read(&QUESTION)?));
     let mut points = sums.points();
     if !viewer.may_run(&["LATENCY", "HISTOGRAM"]) {
         points.iter_mut().for_each(|point| (point.p50, point.p99) = (None, None));
@@ -83,10 +87,16 @@ struct Moment {
 }
 
 impl Sums {
-    fn add(&mut self, shard: NodeId, lines: &str) {
+    fn add(&mut self, node: &Address, shard: NodeId, lines: &str) {
         // Some nodes may not have taken the newest sample yet.
         let shown = self.now_ms.saturating_sub(KEPT_MS)..self.now_ms.saturating_sub(STEP_MS / 2);
+        let mut was_replica = false;
         for sample in lines.lines().filter_map(Sample::parse) {
+            if was_replica && sample.replica == 0 && shown.contains(&sample.time_ms) {
+                let moment = self.moments.entry(sample.time_ms - sample.time_ms % STEP_MS);
+                moment.or_default().point.promoted.push(node.to_string());
+            }
+            was_replica = sample.replica == 1;
             // A node that was paused has one sample for several steps.
             let steps = (sample.elapsed_ms.min(KEPT_MS) + STEP_MS / 2) / STEP_MS;
             let times = (0..steps.max(1)).filter_map(|it| sample.time_ms.checked_sub(it * STEP_MS));
@@ -150,12 +160,16 @@ impl Moment {
 mod tests {
     use super::*;
 
-    fn requests(nodes: &[&str]) -> Vec<f64> {
+    fn points(nodes: &[&str]) -> Vec<Point> {
         let mut sums = Sums { now_ms: 10_500, moments: BTreeMap::new() };
         for lines in nodes {
-            sums.add(NodeId::parse(&[b'a'; NodeId::LEN]).unwrap(), lines);
+            sums.add(&Address::new("a", 1), NodeId::parse(&[b'a'; NodeId::LEN]).unwrap(), lines);
         }
-        sums.points().iter().map(|point| point.requests).collect()
+        sums.points()
+    }
+
+    fn requests(nodes: &[&str]) -> Vec<f64> {
+        points(nodes).iter().map(|point| point.requests).collect()
     }
 
     #[test]
@@ -165,6 +179,8 @@ mod tests {
         let new = format!("{other}\nat_6000:ms=2000,requests=180\nat_10000:ms=2000,requests=1");
         assert_eq!(requests(&[other, old, &new]), [100.0, 0.0, 90.0]);
         assert_eq!(requests(&[other, &new]), [30.0, 0.0, 90.0]);
+        let promoted = points(&[other, old, &new]).into_iter().map(|it| it.promoted.concat());
+        assert_eq!(promoted.collect::<Vec<_>>(), ["", "", "a:1"]);
     }
 
     #[test]
