@@ -13,8 +13,7 @@ use larder_base::sort::CompactSort;
 use crate::endpoint::DEFAULT_PORT;
 pub use crate::endpoint::Endpoint;
 use crate::profile::Profile;
-use crate::up::Running;
-use crate::{complain, login};
+use crate::{complain, login, up};
 
 /// The hidden flag that tells `larder cli` that the user has named no node.
 const WHOLE_CLUSTER: &str = "--whole-cluster";
@@ -288,13 +287,15 @@ impl<'c> Line<'c> {
         let mut added = Vec::new();
         if let Some(profile) = Profile::find(flag)? {
             self.host = Some(profile.member()?.to_string());
-        } else if let Some(up) = Running::find().filter(|_| !is_other).and_then(|it| it.serving()) {
+        } else if let Some(up) = (!is_other).then(up::meant_cluster).flatten() {
             self.host = up.member().as_ref().map(Address::to_string);
             added.extend(up.tls_options.into_iter().filter(|_| !self.has_option("tls")));
         } else if arg.is_required_set() {
             complain(
                 &"Note: no larder up runs here and no profile is set, so the first argument must be a node's address.",
             );
+        } else if !is_other && !first.is_some_and(|it| it.eq_ignore_ascii_case("help")) {
+            up::check_default_port()?;
         }
         if self.host.is_some() && !is_other && self.command.get_name() == "cli" {
             added.push(WHOLE_CLUSTER.to_owned());

@@ -282,6 +282,7 @@ impl Console {
                     "; start a cluster with larder up, or name a server with -h and -p",
                     UNREACHABLE,
                 ),
+                Cause::Closed if self.session.has_had_reply() => ("", UNREACHABLE),
                 _ => (login::hint(error, self.session.access()), UNREACHABLE),
             },
             Stop::Unsupported(_) | Stop::Input(_) => ("", WRONG_ARGUMENTS),

@@ -122,6 +122,7 @@ fn report(census: &Census) -> String {
     let (keys, size) = (grouped(total.keys), bytes(total.bytes));
     let mut lines = vec![match census.exact {
         _ if total.keys == 0 => return format!("There are no keys on {servers}."),
+        true if total.keys == 1 => format!("1 key takes {size} on {servers}.\n"),
         true => format!("{keys} keys take {size} on {servers}. Every key was measured.\n"),
         false => format!(
             "About {keys} keys take {size} on {servers}, by a sample of {} keys.\n",

@@ -76,9 +76,14 @@ impl State {
 }
 
 impl Profile {
+    /// The value of LARDER_PROFILE, unless it is empty.
+    pub fn inherited() -> Option<std::ffi::OsString> {
+        std::env::var_os("LARDER_PROFILE").filter(|it| !it.is_empty())
+    }
+
     /// The profile that `--profile` names, or else LARDER_PROFILE.
     pub fn find(flag: Option<&Path>) -> Result<Option<Profile>, String> {
-        let inherited = std::env::var_os("LARDER_PROFILE").filter(|it| !it.is_empty());
+        let inherited = Profile::inherited();
         let Some(folder) = flag.or(inherited.as_deref().map(Path::new)) else { return Ok(None) };
         let missing = || {
             format!(

@@ -3,6 +3,7 @@
 mod fleet;
 mod highlights;
 mod keys;
+mod rights;
 mod sample;
 mod screen;
 mod table;

@@ -4,6 +4,7 @@
 
 mod arguments;
 mod background;
+mod choice;
 mod contents;
 mod extra_ports;
 mod folder;
@@ -29,6 +30,7 @@ use larder_server::system::supervisor::Supervisor;
 
 pub use arguments::{Arguments, DEFAULT_FOLDER, split as split_arguments};
 pub use background::{DownArguments, down};
+pub use choice::{check_default_port, meant_cluster};
 use folder::Stored;
 pub use folder::ports_in;
 use layout::Layout;
@@ -40,6 +42,7 @@ use record::Claim;
 pub use record::Running;
 
 use crate::endpoint::DEFAULT_PORT;
+use crate::profile::Profile;
 use crate::tls_init;
 
 /// Runs a cluster until it is told to end. `for_nodes` are the server options of the command line.
@@ -64,11 +67,9 @@ pub fn run(mut wanted: Arguments, for_nodes: Vec<String>) -> Result<(), String> 
     let claim = Claim::take(&wanted.folder, &ended)?;
     let mut nodes = Vec::new();
     let served = serve(&mut nodes, &layout, wanted, &options, &claim, &ended);
-    let stopped = process::stop_all(&mut nodes);
+    let stopped = process::stop_all(&mut nodes, &claim);
     process::remove_configs(&nodes);
-    let outcome = served.and(stopped);
-    claim.release(&outcome);
-    outcome
+    claim.release(served.and(stopped))
 }
 
 /// Creates the folder of a new cluster or checks that of an existing one, and announces the cluster.
@@ -143,9 +144,10 @@ fn serve(
         let extra = describe_ports(layout, options);
         let place = if wanted.detach { "" } else { " in another terminal" };
         say(&format!(
-            "{extra}\nReady after {:.1} s. Try it{place}:\n\n    {} set hello world\n\n{}",
+            "{extra}\nReady after {:.1} s. Try it{place}:\n\n    {} set hello world\n{}\n{}",
             begun.elapsed().as_secs_f64(),
             client_command(wanted, layout, options)?,
+            profile_notice(),
             background::how_to_stop(&wanted.folder, wanted.detach),
         ));
         publish(claim, nodes, options)?;
@@ -189,7 +191,10 @@ fn client_command(
     options: &Options,
 ) -> Result<String, String> {
     let (config, network) = (&options.config, &options.network);
-    let mut words = vec!["larder cli".to_owned()];
+    // With an address alone, the tool would still send the profile's login, over the profile's TLS.
+    let has_profile = Profile::inherited().is_some();
+    let mut words = Vec::from_iter(has_profile.then(|| "LARDER_PROFILE=".to_owned()));
+    words.push("larder cli".to_owned());
     words.extend(tls_options(&wanted.folder, options)?);
     if options.needs_login {
         let user = if config.requirepass.is_empty() { "--user NAME " } else { "" };
@@ -201,8 +206,18 @@ fn client_command(
     let port =
         (0..layout.nodes.len()).find_map(|index| network.forwarding_port(index.try_into().ok()?));
     let port = port.unwrap_or(network.ports(0)?.name());
-    words.extend((port != DEFAULT_PORT).then(|| format!("-p {port}")));
+    words.extend((port != DEFAULT_PORT || has_profile).then(|| format!("-p {port}")));
     Ok(words.join(" "))
+}
+
+/// Why the suggested commands clear LARDER_PROFILE; empty if they do not.
+fn profile_notice() -> &'static str {
+    match Profile::inherited() {
+        Some(_) => {
+            "\nLARDER_PROFILE is set, so the tools use that profile's cluster and login. Unset it to work with this cluster.\n"
+        }
+        None => "",
+    }
 }
 
 /// The options of a tool for nodes that take only TLS. `folder` is that of the cluster.

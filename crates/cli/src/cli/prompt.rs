@@ -140,7 +140,7 @@ pub fn help(words: &[Vec<u8>]) -> Option<String> {
 
 fn prompt(session: &Session) -> String {
     let db = session.db().map(|db| format!("[{db}]")).unwrap_or_default();
-    format!("{}{db}{}> ", session.address, if session.is_in_transaction() { "(TX)" } else { "" })
+    format!("{}{db}{}> ", session.address, if session.is_queueing() { "(TX)" } else { "" })
 }
 
 /// The usage of each command and subcommand, by a name such as `config|get`.

@@ -72,6 +72,7 @@ pub struct Session {
     /// Whether a connection stays open if the server wants a login before the setup, and whether that has happened.
     may_log_in_later: bool,
     lacks_setup: bool,
+    has_had_reply: bool,
 }
 
 impl Session {
@@ -96,6 +97,7 @@ impl Session {
             cluster: None,
             may_log_in_later: false,
             lacks_setup: false,
+            has_had_reply: false,
         }
     }
 
@@ -178,6 +180,16 @@ impl Session {
         self.queued.is_some() || self.is_watching
     }
 
+    /// Whether MULTI has succeeded, so that commands are queued.
+    pub fn is_queueing(&self) -> bool {
+        self.queued.is_some()
+    }
+
+    /// Whether a command has been answered, which proves that the options for connecting are right.
+    pub fn has_had_reply(&self) -> bool {
+        self.has_had_reply
+    }
+
     /// The selected database, unless that is 0.
     pub fn db(&self) -> Option<String> {
         let select = self.setup.iter().find(|words| word(words, 0) == "SELECT")?;
@@ -251,6 +263,7 @@ impl Session {
             Some(reply) => (self.address.clone(), reply),
             None => self.route(self.address.clone(), words, show)?,
         };
+        self.has_had_reply = true;
         show(&reply).map_err(Stop::Output)?;
         let was_queued = self.queued.is_some();
         self.note(words, &reply);

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use larder_admin::{Address, Connection, Error, Info, Pool, Survey, Value};
+use larder_admin::{Address, Connection, Error, Info, Pool, Survey};
 
 use super::highlights::Highlights;
 use super::keys::KeySampler;
-use super::sample::{Activity, Sample, latencies};
+use super::rights::{Rights, SURVEY};
+use super::sample::{Activity, Sample, client_calls, latencies};
 
 /// Latency and hit ratio are those of this time.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -55,13 +56,13 @@ impl Node {
         self.error = Some(reason);
     }
 
-    fn record(&mut self, at: Instant, info: Info, histograms: &Value) {
+    fn record(&mut self, sample: Sample) {
         // Of a replica fewer commands are counted.
-        let is_replica = info.is_replica();
+        let (at, is_replica) = (sample.at, sample.info.is_replica());
         if self.last().is_some_and(|before| before.info.is_replica() != is_replica) {
             self.samples.clear();
         }
-        self.samples.push_back(Sample { at, info, latencies: latencies(histograms, is_replica) });
+        self.samples.push_back(sample);
         while self.samples.len() > 2
             && self.samples.front().is_some_and(|first| at.duration_since(first.at) > WINDOW)
         {
@@ -79,20 +80,39 @@ pub struct Fleet {
     pub nodes: BTreeMap<Address, Node>,
     /// `None` if no node answers, or the user may not ask for the others.
     pub survey: Option<Survey>,
+    pub rights: Rights,
 }
 
 impl Fleet {
     /// Begins with one server and asks nothing yet.
     pub fn new(pool: Pool, seed: Address) -> Fleet {
-        Fleet { pool, nodes: [(seed.clone(), Node::default())].into(), seed, survey: None }
+        let nodes = [(seed.clone(), Node::default())].into();
+        Fleet { pool, nodes, seed, survey: None, rights: Rights::default() }
+    }
+
+    fn take_survey(&mut self) -> Option<Survey> {
+        if self.rights.is_denied(SURVEY) {
+            return None;
+        }
+        let survey = self.pool.survey(&self.seed);
+        if survey.as_ref().is_err_and(|error| error.has_code("NOPERM")) {
+            self.rights.deny(SURVEY);
+        }
+        let survey = survey.ok()?;
+        if !survey.layout.is_standalone && !survey.states.values().any(|it| it.moves_whole_slots) {
+            self.pool.ask_for_migrations(false);
+        }
+        Some(survey)
     }
 
     /// Finds the servers, and takes a sample of each.
     pub fn refresh(&mut self) {
-        self.survey = self.pool.survey(&self.seed).ok();
+        self.survey = self.take_survey();
         // Digests are cheap enough for every refresh, and need no further rights.
         self.survey.iter_mut().for_each(|survey| self.pool.compare(survey, &|_| false));
-        self.survey.iter_mut().for_each(|survey| self.pool.name_hot_slots(survey));
+        if !self.rights.is_denied("KEYSTATS") {
+            self.survey.iter_mut().for_each(|survey| self.pool.name_hot_slots(survey));
+        }
         let mut silent = BTreeMap::new();
         if let Some(survey) = &self.survey {
             let mut before = std::mem::take(&mut self.nodes);
@@ -128,8 +148,8 @@ impl Fleet {
         for (address, node) in self.nodes.iter_mut().filter(|(_, node)| is_scanned(node)) {
             let Some(sample) = node.samples.back() else { continue };
             let link = self.pool.connection(address);
-            match link.and_then(|link| node.keys.advance(link, &sample.info, Instant::now() + time))
-            {
+            let end = Instant::now() + time;
+            match link.and_then(|link| node.keys.advance(link, &sample.info, &self.rights, end)) {
                 Ok(is_first_pass) => goes_on |= is_first_pass,
                 Err(error) => node.fail(error.cause.to_string()),
             }
@@ -141,15 +161,15 @@ impl Fleet {
     fn sample(&mut self, silent: BTreeMap<Address, String>) {
         let asked: Vec<Address> =
             self.nodes.keys().filter(|it| !silent.contains_key(it)).cloned().collect();
-        let answers = self.pool.each(&asked, ask);
+        let answers = self.pool.each(&asked, |link| ask(link, &self.rights));
         for (address, reason) in silent {
             self.nodes.entry(address).or_default().fail(reason);
         }
         for (address, answer) in asked.into_iter().zip(answers) {
             let node = self.nodes.entry(address).or_default();
             match answer {
-                Ok((at, info, histograms, highlights)) => {
-                    node.record(at, info, &histograms);
+                Ok((sample, highlights)) => {
+                    node.record(sample);
                     node.highlights = highlights;
                 }
                 Err(error) => node.fail(error.cause.to_string()),
@@ -158,11 +178,14 @@ impl Fleet {
     }
 }
 
-fn ask(connection: &mut Connection) -> Result<(Instant, Info, Value, Highlights), Error> {
-    let info = Info::parse(&connection.text(&["INFO"])?);
+fn ask(link: &mut Connection, rights: &Rights) -> Result<(Sample, Highlights), Error> {
+    let info = Info::parse(&link.text(&["INFO"])?);
     // A user without the right to this command sees no latencies.
-    let histograms = connection.pipeline(&[vec!["LATENCY", "HISTOGRAM"]])?.pop();
+    let histograms = rights.ask(link, "LATENCY HISTOGRAM")?;
+    let latencies = histograms.and_then(|reply| latencies(&reply, info.is_replica()));
+    let stats = if latencies.is_none() { rights.ask(link, "INFO commandstats")? } else { None };
+    let calls = stats.and_then(|reply| client_calls(&reply, info.is_replica()));
     let at = Instant::now();
-    let highlights = Highlights::ask(connection, &info)?;
-    Ok((at, info, histograms.unwrap_or(Value::Null), highlights))
+    let highlights = Highlights::ask(link, &info, rights)?;
+    Ok((Sample { at, info, latencies, calls }, highlights))
 }

@@ -4,6 +4,7 @@ use larder_admin::replies::{field, field_text, items};
 use larder_admin::{Connection, Error, Info, Value, slow_log};
 
 use super::keys::{Ranked, name_in};
+use super::rights::Rights;
 
 /// What one server reports. A list that the user may not ask for is empty.
 #[derive(Default)]
@@ -24,17 +25,16 @@ pub struct SlowCommand {
 
 impl Highlights {
     /// Without an HTTP port, a node samples its requests for hot keys and slots only after the first such call.
-    pub fn ask(connection: &mut Connection, info: &Info) -> Result<Highlights, Error> {
-        let mut commands = vec![vec!["SLOWLOG", "GET", "32"]];
-        commands.extend((!info.text("larder_version").is_empty()).then(|| vec!["KEYSTATS"]));
-        let replies = connection.pipeline(&commands)?;
-        let slow =
-            replies.first().into_iter().flat_map(slow_log::entries).map(|entry| SlowCommand {
-                time_s: entry.time_s,
-                micros: entry.micros.unsigned_abs(),
-                text: entry.words.join(&b' '),
-            });
-        let hot = replies.get(1).and_then(|reply| field(reply, "hot-keys")).map(items);
+    pub fn ask(link: &mut Connection, info: &Info, rights: &Rights) -> Result<Highlights, Error> {
+        let log = rights.ask(link, "SLOWLOG GET 32")?;
+        let is_larder = !info.text("larder_version").is_empty();
+        let stats = if is_larder { rights.ask(link, "KEYSTATS")? } else { None };
+        let slow = log.iter().flat_map(slow_log::entries).map(|entry| SlowCommand {
+            time_s: entry.time_s,
+            micros: entry.micros.unsigned_abs(),
+            text: entry.words.join(&b' '),
+        });
+        let hot = stats.as_ref().and_then(|reply| field(reply, "hot-keys")).map(items);
         Ok(Highlights {
             hot: hot.unwrap_or_default().iter().filter_map(hot_key).collect(),
             slow: slow.collect(),

@@ -6,8 +6,12 @@ use std::time::Instant;
 use larder_admin::{Connection, Error, Info, Value};
 use larder_base::sort::CompactSort;
 
+use super::rights::{KEY_SIZE, Rights};
+
 /// What SCAN is asked for. A short pipeline does not hold up the server's clients.
 const STEP: u64 = 250;
+/// The same for the very first keys. Each key that the user may not read takes a line of the ACL log.
+const FIRST_STEP: u64 = 5;
 /// The most keys that are looked at each time, in the first pass and in later ones.
 const QUOTAS: [u64; 2] = [40_000, 1000];
 /// Keys remembered of each kind.
@@ -44,18 +48,22 @@ impl KeySampler {
         &mut self,
         link: &mut Connection,
         info: &Info,
+        rights: &Rights,
         end: Instant,
     ) -> Result<bool, Error> {
         // Accesses are counted only where eviction goes by them.
         let counts_accesses = info.text("maxmemory_policy").ends_with("lfu");
         let [first, later] = QUOTAS;
         for _ in 0..if self.before.is_none() { first } else { later } / STEP {
-            let select = |db: u32| [vec!["SELECT".to_owned(), db.to_string()]];
+            if rights.is_denied("SCAN") || rights.is_denied(KEY_SIZE) {
+                return Ok(false);
+            }
             let is_allowed =
-                self.db == 0 || link.pipeline(&select(self.db))?.iter().all(|it| !it.is_error());
-            let has_more = is_allowed && self.step(link, counts_accesses)?;
-            if self.db != 0 {
-                link.pipeline(&select(0))?;
+                self.db == 0 || rights.ask(link, &format!("SELECT {}", self.db))?.is_some();
+            let counts_accesses = counts_accesses && !rights.is_denied("OBJECT FREQ");
+            let has_more = is_allowed && self.step(link, counts_accesses, rights)?;
+            if self.db != 0 && is_allowed {
+                rights.ask(link, "SELECT 0")?;
             }
             if !has_more {
                 let next = info.databases().into_iter().map(|(db, _)| db).find(|db| *db > self.db);
@@ -73,10 +81,17 @@ impl KeySampler {
     }
 
     /// Returns whether the selected database has further keys.
-    fn step(&mut self, link: &mut Connection, counts_accesses: bool) -> Result<bool, Error> {
+    fn step(
+        &mut self,
+        link: &mut Connection,
+        counts_accesses: bool,
+        rights: &Rights,
+    ) -> Result<bool, Error> {
         let cursor = if self.cursor.is_empty() { b"0".to_vec() } else { self.cursor.clone() };
-        let scan = vec![b"SCAN".to_vec(), cursor, b"COUNT".to_vec(), STEP.to_string().into()];
+        let count = if self.seen() == 0 && self.cursor.is_empty() { FIRST_STEP } else { STEP };
+        let scan = vec![b"SCAN".to_vec(), cursor, b"COUNT".to_vec(), count.to_string().into()];
         let reply = link.pipeline(&[scan])?.pop();
+        rights.note("SCAN", reply.as_slice());
         let Some([cursor, keys]) = reply.as_ref().and_then(Value::as_array) else {
             // This user may not scan: then there is nothing to show.
             return Ok(false);
@@ -90,6 +105,8 @@ impl KeySampler {
         }
         let replies = if commands.is_empty() { Vec::new() } else { link.pipeline(&commands)? };
         let (sizes, accesses) = replies.split_at(keys.len().min(replies.len()));
+        rights.note(KEY_SIZE, sizes);
+        rights.note("OBJECT FREQ", accesses);
         keep_largest(&mut self.now.big, self.db, &keys, sizes);
         keep_largest(&mut self.now.hot, self.db, &keys, accesses);
         self.now.seen += keys.len() as u64;

@@ -25,6 +25,7 @@ const NOT_CLIENTS: &[&str] = &[
     "replconf",
     "scan",
     "select",
+    "slowlog|get",
 ];
 
 /// What a primary repeats to its replicas, which count it as their own. Were it shown there, a write to a primary with two
@@ -46,6 +47,21 @@ pub struct Sample {
     /// Clients' calls since the server's start by latency in microseconds, as bounds of the histogram's buckets. `None` if
     /// the server does not track them.
     pub latencies: Option<BTreeMap<u64, u64>>,
+    /// The number of those calls by INFO commandstats, which is asked only if there are no latencies.
+    pub calls: Option<u64>,
+}
+
+fn is_of_clients(name: &str, is_replica: bool) -> bool {
+    !(NOT_CLIENTS.contains(&name) || is_replica && REPEATED.contains(name))
+}
+
+/// Adds up the calls of the commands that clients send, from the reply to INFO commandstats.
+pub fn client_calls(reply: &Value, is_replica: bool) -> Option<u64> {
+    let counts = str::from_utf8(reply.as_bytes()?).ok()?.lines().filter_map(|line| {
+        let (name, figures) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
+        figures.split(',').next()?.parse::<u64>().ok().filter(|_| is_of_clients(name, is_replica))
+    });
+    Some(counts.fold(0, u64::saturating_add))
 }
 
 /// Adds up the histograms that LATENCY HISTOGRAM gives for each command that clients send. The counts in a reply are cumulative.
@@ -56,7 +72,7 @@ pub fn latencies(reply: &Value, is_replica: bool) -> Option<BTreeMap<u64, u64>> 
     for pair in commands.chunks_exact(2) {
         let [name, details] = pair else { continue };
         let name = String::from_utf8_lossy(name.as_bytes().unwrap_or_default()).to_lowercase();
-        if NOT_CLIENTS.contains(&name.as_str()) || is_replica && REPEATED.contains(&name) {
+        if !is_of_clients(&name, is_replica) {
             continue;
         }
         let buckets = details.as_array().and_then(|details| details.last()?.as_array());
@@ -77,7 +93,7 @@ pub fn latencies(reply: &Value, is_replica: bool) -> Option<BTreeMap<u64, u64>> 
 /// What happened between two moments; `None` where nothing can be said.
 #[derive(Debug, Default, Clone, Copy, PartialEq)]
 pub struct Activity {
-    /// Commands a second, of clients alone if the server tracks latencies. Of a replica that does not, nothing is known: most
+    /// Commands a second, of clients alone if the server counts each command. Of a replica that does not, nothing is known: most
     /// are its primary's writes.
     pub commands: Option<f64>,
     /// Median latency in microseconds: the upper bound of its bucket.
@@ -97,6 +113,9 @@ impl Activity {
         let calls = calls(oldest, last).unwrap_or_default();
         let ran = match self::calls(recent, last) {
             Some(calls) => Some(calls.values().sum()),
+            None if last.calls.is_some() => {
+                last.calls.zip(recent.calls).and_then(|(now, before)| now.checked_sub(before))
+            }
             None if last.info.is_replica() => None,
             None => grown(recent, last, "total_commands_processed"),
         };
@@ -149,7 +168,7 @@ mod tests {
 
     fn sample(at: Instant, text: &str, latencies: Option<&[(u64, u64)]>) -> Sample {
         let latencies = latencies.map(|buckets| buckets.iter().copied().collect());
-        Sample { at, info: Info::parse(text), latencies }
+        Sample { at, info: Info::parse(text), latencies, calls: None }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use larder_cluster::layout::{StorageFault, Verdict};
 
 use super::fleet::{Fleet, Node};
 use super::keys::{Ranked, rank};
+use super::rights::{KEY_SIZE, SURVEY};
 use super::table::{Column, Line, Style, lines, render};
 
 /// Keys shown of each kind, and slow commands.
@@ -48,8 +49,9 @@ pub fn draw(fleet: &Fleet, width: usize, height: usize, has_styles: bool) -> Vec
 fn summary(fleet: &Fleet) -> Line {
     let servers = fleet.nodes.len();
     let living: Vec<&Node> = fleet.nodes.values().filter(|node| node.last().is_some()).collect();
+    // The `sum` of no numbers would be -0.
     let sum = |value: &dyn Fn(&Node) -> Option<f64>| {
-        living.iter().filter_map(|node| value(node)).sum::<f64>()
+        living.iter().filter_map(|node| value(node)).fold(0.0, |sum, value| sum + value)
     };
     let commands = sum(&|node| node.activity().commands);
     let memory = sum(&|node| Some(node.last()?.info.number("used_memory")? as f64));
@@ -58,12 +60,13 @@ fn summary(fleet: &Fleet) -> Line {
     let cluster = fleet.survey.as_ref().map(|survey| &survey.layout).filter(|it| !it.is_standalone);
     let kind = if cluster.is_some() { "cluster of " } else { "" };
     let plural = if servers == 1 { "" } else { "s" };
+    let noun = if keys as u64 == 1 { "key" } else { "keys" };
     let mut line = vec![
         (Style::Bold, "larder top".to_owned()),
         (
             Style::Plain,
             format!(
-                "  {kind}{servers} server{plural}  {} commands/s  {} keys  {}",
+                "  {kind}{servers} server{plural}  {} commands/s  {} {noun}  {}",
                 count(commands),
                 count(keys),
                 bytes(memory)
@@ -273,6 +276,14 @@ fn wrong(fleet: &Fleet) -> Vec<Line> {
     }
     if let Some(Survey { layout, .. }) = &fleet.survey {
         lines.extend(layout.long_work().into_iter().take(PROBLEMS).map(|it| line(Style::Dim, it)));
+    }
+    if fleet.rights.is_denied(SURVEY) {
+        let text = "Only this node is shown, without the other shards and replicas: this user may not run CLUSTER NODES.";
+        lines.push(line(Style::Alarm, text.to_owned()));
+    }
+    if fleet.rights.is_denied(KEY_SIZE) {
+        let text = "Big keys are missing: this user may not run MEMORY USAGE on all keys.";
+        lines.push(line(Style::Dim, text.to_owned()));
     }
     let errors = fleet.nodes.iter().filter_map(|(address, node)| {
         Some(line(Style::Alarm, format!("{address}: {}", node.error.as_ref()?)))

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::arguments::DEFAULT_FOLDER;
 use super::process::{say, way};
-use super::record::Running;
+use super::record::{Running, nearest_folder};
 
 /// It is set for the process that stays in the background.
 const VARIABLE: &str = "LARDER_UP_IN_BACKGROUND";
@@ -24,7 +24,7 @@ const LOOK: Duration = Duration::from_millis(50);
     after_help = "It returns when all nodes have saved their data and exited. The exit status is 0 also if no cluster was running."
 )]
 pub struct DownArguments {
-    /// The folder of the cluster [default: larder-cluster, or else that of the cluster on port 7000]
+    /// The folder of the cluster [default: larder-cluster, here or in a parent directory]
     #[arg(long = "dir")]
     folder: Option<PathBuf>,
 }
@@ -95,9 +95,13 @@ pub fn down_command(folder: &Path) -> String {
 
 /// Stops a `larder up`, which may also run in the foreground of another terminal.
 pub fn down(DownArguments { folder }: &DownArguments) -> Result<(), String> {
-    let Some(running) = folder.as_deref().map_or_else(Running::find, Running::in_folder) else {
-        let folder = folder.as_deref().unwrap_or(Path::new(DEFAULT_FOLDER));
-        say(&format!("No larder up runs in {}. Name another folder with --dir.", folder.display()));
+    let place = folder.clone().or_else(nearest_folder).unwrap_or(DEFAULT_FOLDER.into());
+    let find = if folder.is_some() { Running::in_folder } else { Running::own };
+    let Some(running) = find(&place) else {
+        say(&format!("No larder up runs in {}. Name another folder with --dir.", place.display()));
+        if let Some(other) = Running::on_default_ports() {
+            say(&format!("The cluster in {} keeps running.", other.folder.display()));
+        }
         return Ok(());
     };
     let mut log = File::open(running.folder.join(LOG_FILE))

@@ -1,5 +1,5 @@
-//! The processes of the nodes: starting them, receiving their reports, and stopping them. A node is never killed, because
-//! that would lose the data that it has not saved.
+//! The processes of the nodes: starting them, receiving their reports, and stopping them. A node is never killed while it
+//! has its folder, because that would lose the data that it has not saved.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -18,6 +18,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::folder;
 use super::layout::Node;
 use super::options::Options;
+use super::record::Claim;
 
 /// The signal that stops a node: `shutdown-on-sigint` is set so that the node does not wait for the others.
 const STOP: Signal = Signal::INT;
@@ -174,11 +175,11 @@ pub fn remove_configs(nodes: &[Process]) {
     }
 }
 
-/// Asks all nodes to save and exit, and waits for as long as that takes.
+/// Asks all nodes to save and exit, and waits for as long as that takes. A node whose folder was deleted can never save, and is killed.
 ///
 /// # Errors
 /// A node did not exit in order.
-pub fn stop_all(nodes: &mut [Process]) -> Result<(), String> {
+pub fn stop_all(nodes: &mut [Process], claim: &Claim) -> Result<(), String> {
     let mut result = Ok(());
     let mut told = vec![None; nodes.len()];
     loop {
@@ -186,6 +187,9 @@ pub fn stop_all(nodes: &mut [Process]) -> Result<(), String> {
         let asked = Instant::now();
         while asked.elapsed() < RETRY {
             for node in nodes.iter_mut() {
+                if claim.is_lost() && !node.launch.output.parent().is_some_and(Path::exists) {
+                    let _ = node.child.kill();
+                }
                 // A node that has only just started has no handler for the signal yet, and no data.
                 let is_orderly =
                     |it: &ExitStatus| it.success() || it.signal() == Some(STOP.as_raw());

@@ -49,7 +49,7 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Marks the folder as in use, and sets `ended` when another process asks for that.
+    /// Marks the folder as in use, and sets `ended` when another process asks for that or deletes the record.
     pub fn take(folder: &Path, ended: &Arc<AtomicBool>) -> Result<Claim, String> {
         let take = || {
             let folder = folder.canonicalize()?;
@@ -58,9 +58,13 @@ impl Claim {
             let _ = (fs::remove_file(&path), fs::remove_file(&stop));
             let file = OpenOptions::new().write(true).create_new(true).open(path)?;
             file.lock()?;
-            let ended = Arc::clone(ended);
+            let (ended, record) = (Arc::clone(ended), file.try_clone()?);
             std::thread::Builder::new().name("stop".to_owned()).spawn(move || {
-                while !stop.exists() {
+                while !stop.exists() && !is_deleted(&record) {
+                    std::thread::sleep(LOOK);
+                }
+                if is_deleted(&record) {
+                    // Files that the nodes save now would make a running `rm -r` fail.
                     std::thread::sleep(LOOK);
                 }
                 ended.store(true, Ordering::Release);
@@ -83,15 +87,31 @@ impl Claim {
         )
     }
 
-    /// Leaves the outcome for a `larder down` that waits, and removes the files.
-    pub fn release(self, outcome: &Result<(), String>) {
-        let _ = self.write(&Record { failure: outcome.clone().err(), ..Record::default() });
-        for name in [RECORD_FILE, STOP_FILE] {
-            let _ = fs::remove_file(self.folder.join(name));
+    /// Whether the record has been deleted, so that no tool can find the cluster any more. Moving the folder does not count.
+    pub fn is_lost(&self) -> bool {
+        is_deleted(&self.file)
+    }
+
+    /// Leaves the outcome for a `larder down` that waits, removes the files, and returns the outcome.
+    pub fn release(self, mut outcome: Result<(), String>) -> Result<(), String> {
+        if self.is_lost() {
+            // Files of these names would belong to another `larder up` by now.
+            let place = self.folder.display();
+            outcome = Err(format!(
+                "The folder {place} or its {RECORD_FILE} was deleted, so all nodes were stopped. Next time, stop the cluster first."
+            ));
+        } else {
+            for name in [RECORD_FILE, STOP_FILE] {
+                let _ = fs::remove_file(self.folder.join(name));
+            }
         }
+        let _ = self.write(&Record { failure: outcome.clone().err(), ..Record::default() });
         if fs::read_link(default_link()).is_ok_and(|folder| folder == self.folder) {
             let _ = fs::remove_file(default_link());
         }
+        // The watching thread may still have the file open.
+        let _ = self.file.unlock();
+        outcome
     }
 
     fn write(&self, record: &Record) -> io::Result<()> {
@@ -114,13 +134,19 @@ impl Running {
         running.is_alive().then_some(running)
     }
 
-    /// The one in the default folder of this directory, or else the one on the default ports. Another user's does not count, because
-    /// the tools would send it this user's password.
+    /// The one in the [`nearest_folder`]. Only if there is no such folder, it is the one on the default ports.
     pub fn find() -> Option<Running> {
-        let is_own = |path: &Path| fs::symlink_metadata(path).is_ok_and(|it| it.uid() == user());
-        let linked = fs::read_link(default_link()).ok().filter(|_| is_own(&default_link()));
-        let folders = std::iter::once(DEFAULT_FOLDER.into()).chain(linked);
-        folders.filter(|it| is_own(&it.join(RECORD_FILE))).find_map(|it| Running::in_folder(&it))
+        nearest_folder().map_or_else(Running::on_default_ports, |it| Running::own(&it))
+    }
+
+    /// This user's one whose first node has port 7000.
+    pub fn on_default_ports() -> Option<Running> {
+        Running::own(&fs::read_link(default_link()).ok().filter(|_| is_own(&default_link()))?)
+    }
+
+    /// The one in this folder. Another user's does not count, because the tools would send it this user's password.
+    pub fn own(folder: &Path) -> Option<Running> {
+        Running::in_folder(folder).filter(|_| is_own(&folder.join(RECORD_FILE)))
     }
 
     pub fn is_alive(&self) -> bool {
@@ -132,6 +158,11 @@ impl Running {
     /// Its record, if it serves and this process can reach its addresses.
     pub fn serving(&self) -> Option<Record> {
         Some(self.read()).filter(|record| !record.nodes.is_empty() && record.network == network())
+    }
+
+    /// Whether it serves, here or in another network.
+    pub fn is_ready(&self) -> bool {
+        !self.read().nodes.is_empty()
     }
 
     pub fn ask_to_stop(&self) -> Result<(), String> {
@@ -168,6 +199,21 @@ impl Record {
             .or_else(|| nodes().find(|address| Connection::connect(address, PROBE_TIMEOUT).is_ok()))
             .or_else(|| nodes().next())
     }
+}
+
+/// The default folder in the working directory, or else in its closest ancestor that has one.
+pub fn nearest_folder() -> Option<PathBuf> {
+    let here = std::env::current_dir().unwrap_or_default();
+    let above = here.ancestors().skip(1).map(|it| it.join(DEFAULT_FOLDER));
+    std::iter::once(DEFAULT_FOLDER.into()).chain(above).find(|it| it.is_dir())
+}
+
+fn is_deleted(file: &File) -> bool {
+    file.metadata().map_or_else(|it| it.kind() == io::ErrorKind::NotFound, |it| it.nlink() == 0)
+}
+
+fn is_own(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|it| it.uid() == user())
 }
 
 fn user() -> u32 {

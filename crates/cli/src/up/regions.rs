@@ -65,11 +65,10 @@ pub fn run(wanted: &Arguments, count: u16, ended: &Arc<AtomicBool>) -> Result<()
     let claim = Claim::take(&wanted.folder, ended)?;
     let mut result = serve(&mut regions, wanted, &group, &claim, ended);
     for region in &mut regions {
-        result = result.and(process::stop_all(&mut region.nodes));
+        result = result.and(process::stop_all(&mut region.nodes, &claim));
         process::remove_configs(&region.nodes);
     }
-    claim.release(&result);
-    result
+    claim.release(result)
 }
 
 fn name(index: u16) -> String {
@@ -219,7 +218,8 @@ fn advice(first: &Region, second: &Region, group: &Settings) -> Result<String, S
         Mode::Invalidate => format!("{there} set {key} world\n    {here} del {key}"),
     };
     Ok(format!(
-        "Ready, with the prefixes: {}. Try it in another terminal:\n\n    {steps}\n    {there} get {key}\n",
-        listed.join("; ")
+        "Ready, with the prefixes: {}. Try it in another terminal:\n\n    {steps}\n    {there} get {key}\n{}",
+        listed.join("; "),
+        super::profile_notice()
     ))
 }

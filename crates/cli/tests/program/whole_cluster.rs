@@ -1,6 +1,7 @@
 //! `larder up` in the background, and the tools that find it without an address.
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::process::{Command, Stdio};
 
 use larder_testing::{Client, Folder, free_ports, signal, until};
@@ -25,8 +26,14 @@ impl Detached {
 
     /// Whether the command has succeeded, and its output followed by its errors.
     fn run(&self, line: &str) -> (bool, String) {
+        self.run_in(".", "", line)
+    }
+
+    /// The same in a subfolder, and with this value of LARDER_PROFILE.
+    fn run_in(&self, place: &str, profile: &str, line: &str) -> (bool, String) {
         let mut command = Command::new(PROGRAM);
-        command.args(line.split_whitespace()).current_dir(&self.folder.0).stdin(Stdio::null());
+        command.args(line.split_whitespace()).current_dir(self.folder.path(place));
+        command.env("LARDER_PROFILE", profile).stdin(Stdio::null());
         // A developer's own cluster must not be found.
         let output = command.env("TMPDIR", &self.folder.0).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -111,4 +118,72 @@ fn down_stops_only_a_living_up_and_keeps_its_data() {
     assert!(up.run("cluster status").1.contains("no larder up runs here"));
     let (is_ok, text) = up.run("up --detach --maxmemory much");
     assert!(!is_ok && text.contains("--maxmemory cannot be used"), "{text}");
+}
+
+const ONE_NODE: &str = "--shards 1 --replicas 0 --forward-port 0";
+
+#[test]
+fn a_project_with_its_own_folder_never_reaches_another_cluster() {
+    let (other, _) = Detached::start("whole-other", ONE_NODE);
+    let (own, _) = Detached::start("whole-own", ONE_NODE);
+    let outside = Detached { folder: Folder::new("whole-outside"), port: 0 };
+    // The link that a cluster on port 7000 leaves. A test cannot count on having that port.
+    let network = fs::read_link("/proc/self/ns/net").unwrap_or_default();
+    let network: String = network.to_string_lossy().chars().filter(char::is_ascii_digit).collect();
+    let link = format!("larder-up-{}-{network}", fs::metadata(&own.folder.0).unwrap().uid());
+    for project in [&own, &outside] {
+        symlink(other.folder.path("larder-cluster"), project.folder.path(&link)).unwrap();
+    }
+    other.ask("cli set name other");
+    assert_eq!(outside.ask("cli get name"), "other");
+    assert!(outside.ask("down").ends_with("keeps running."));
+
+    fs::create_dir_all(own.folder.path("src/deep")).unwrap();
+    assert!(own.run_in("src/deep", "", "cli set name own").0);
+    assert_eq!(own.ask("cli get name"), "own");
+    assert!(own.run_in("src/deep", "", "down").1.contains("The cluster has stopped"));
+    for place in [".", "src/deep"] {
+        for line in ["cli set name wrong", "keys", "top"] {
+            let (is_ok, text) = own.run_in(place, "", line);
+            assert!(!is_ok && text.contains("is not running"), "{line}: {text}");
+        }
+        assert!(own.run_in(place, "", "down").1.starts_with("No larder up runs"));
+    }
+    assert_eq!(other.ask("cli get name"), "other");
+}
+
+#[test]
+fn the_suggested_command_bypasses_an_exported_profile() {
+    let up = Detached { folder: Folder::new("whole-profile"), port: free_ports(1) };
+    let closed = "--http-port 0 --memcached-port 0 --reader-port 0 --sentinel-port 0";
+    let line = format!("up --detach --port {} {closed} {ONE_NODE}", up.port);
+    let (_, banner) = up.run_in(".", "production", &line);
+    let command = format!("cli -p {} set hello world", up.port);
+    assert!(banner.contains(&format!("LARDER_PROFILE= larder {command}")), "{banner}");
+    assert!(banner.contains("LARDER_PROFILE is set"), "{banner}");
+    assert_eq!(up.run_in(".", "", &command), (true, "OK".to_owned()));
+}
+
+#[test]
+fn up_ends_its_nodes_when_its_folder_is_deleted() {
+    let (up, _) = Detached::start("whole-deleted", ONE_NODE);
+    up.ask("cli set greeting hello");
+    let (folder, log) = (up.folder.path("larder-cluster"), up.folder.path("up.log"));
+    fs::hard_link(folder.join("up.log"), &log).unwrap();
+    until("the folder is gone", || fs::remove_dir_all(&folder).is_ok());
+    until("up has said why it ends", || fs::read_to_string(&log).unwrap().contains("was deleted"));
+    assert!(Client::try_to(up.port).is_err());
+}
+
+#[test]
+fn top_tells_a_confined_user_what_is_missing_and_repeats_no_denied_command() {
+    let (up, _) = Detached::start("whole-confined", ONE_NODE);
+    up.ask("cli set greeting hello");
+    up.ask("cli acl setuser viewer on >secret %R~* +@read +@connection -@dangerous +info +role");
+    let text = up.ask(&format!("top redis://viewer:secret@127.0.0.1:{}", up.port));
+    for part in ["Only this node is shown", "  0 commands/s  1 key  "] {
+        assert!(text.contains(part), "{text}");
+    }
+    let stats = up.ask("cli info commandstats");
+    assert!(stats.contains("rejected_calls=1,") && !stats.contains("rejected_calls=2,"), "{stats}");
 }
