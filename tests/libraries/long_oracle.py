@@ -30,7 +30,7 @@ from sites import (
 from stage import Server, until
 
 LIFETIME = 3
-# For this long, the handler for Next.js takes a page of the build as fresh in an outage.
+# For this long, the handler for Next.js takes a page that it has rendered in an outage as fresh.
 TRUST = 10
 # A wait for a render that does not run takes MAX_WAIT, so the comparison can allow for a busy machine.
 WAIT_SLACK = MAX_WAIT / 2
@@ -216,8 +216,8 @@ def next_cache_down(site: Site) -> None:
     with outage(site):
         built_pages(site, 20)
         settle()
-    # After TRUST seconds, each instance tries to render the page, and Next.js repeats a failed render every 3 seconds.
-    site.figures.granted_reads = len(site.ports) * max(0, math.ceil((time.time() - began - TRUST) / 3))
+    # The page may have missed a revalidation, so each instance tries to render it, and Next.js repeats a failed render every 3 seconds.
+    site.figures.granted_reads = len(site.ports) * math.ceil((time.time() - began) / 3)
     assert all(site.figures.notes)
 
 

@@ -1,7 +1,7 @@
 // What this instance knows about the pages of the build, for the time when the cache is down or has been emptied.
 //
 // It keeps the last version of each such page, and the instance's own revalidations. A page that one of those forbids is expired.
-// Other instances' revalidations cannot be seen in an outage, so a page soon becomes stale, and is then rendered into this memory.
+// Another instance may have revalidated a page at any time since its last read, so an outage makes it stale at once. It is then rendered into this memory.
 "use strict";
 const { clock } = require("./revalidations.js");
 
@@ -13,10 +13,10 @@ const { clock } = require("./revalidations.js");
  * @property {Verdict} verdict By its tags, and not by its age.
  * @property {number} asOf The verdict reflects the revalidations before this time.
  * @property {boolean} [isLocal] It was rendered without the cache.
- * @property {number} [number] The position at which the server has confirmed it.
+ * @property {number} [number] The latest position that was known when it was rendered without the cache.
  */
 
-/** For this long after a page was last confirmed or rendered, it counts as fresh in an outage. */
+/** For this long, a page that was rendered during an outage counts as fresh. */
 const TRUST_MS = 10_000;
 const BYTES_MAX = 50 * 1024 * 1024;
 
@@ -58,7 +58,7 @@ class Fallback {
   keep(name, version, { began, isLocal }) {
     const known = this.#pages.get(name);
     const isOvertaken = known && known.verdict === "fresh" && known.asOf > began;
-    if (!isOvertaken) this.remember(name, { version, verdict: "fresh", asOf: began, isLocal });
+    if (!isOvertaken) this.remember(name, { version, verdict: "fresh", asOf: began, isLocal, number: this.revalidations.latest });
   }
 
   /**
@@ -66,11 +66,11 @@ class Fallback {
    * @param {string} name @param {string[]} builtTags @param {string[]} readersTags @returns {{version?: Version, verdict: Verdict}}
    */
   recall(name, builtTags, readersTags) {
-    const { version, verdict = "stale", asOf = -Infinity, number = Infinity, isLocal = false } = this.#pages.get(name) ?? {};
+    const { version, verdict = "stale", asOf = -Infinity, number = 0, isLocal = false } = this.#pages.get(name) ?? {};
     const own = this.revalidations.judgeOwn([...(version?.tags ?? builtTags), ...readersTags], asOf, isLocal);
     if (verdict === "expired" || own === "expired") return { verdict: "expired" };
     // A later position means that something was revalidated since, but not what.
-    const isTrusted = verdict === "fresh" && own === "fresh" && clock() < asOf + TRUST_MS && number >= this.revalidations.latest;
+    const isTrusted = isLocal && verdict === "fresh" && own === "fresh" && clock() < asOf + TRUST_MS && number >= this.revalidations.latest;
     return { version, verdict: isTrusted ? "fresh" : "stale" };
   }
 }

@@ -136,7 +136,7 @@ class Renders {
       version ??= known.version;
       verdict = known.verdict === "expired" ? "expired" : "stale";
     }
-    fallback.remember(name, { version: verdict === "expired" ? undefined : version, verdict, asOf, number: checked.position.number });
+    fallback.remember(name, { version: verdict === "expired" ? undefined : version, verdict, asOf });
     return judged((version ?? built)?.value, verdict, render, reading);
   }
 
