@@ -1,6 +1,7 @@
 // What only the Node package has, loaded as CommonJS. test_values.py runs this in an empty folder, with a server at PORT,
 // and one at OWN_PORT whose options it may change.
 const { deepEqual, equal, ok, rejects, throws } = require("node:assert/strict");
+const { spawnSync } = require("node:child_process");
 const { mkdirSync, writeFileSync } = require("node:fs");
 const { createServer } = require("node:http");
 const { dirname } = require("node:path");
@@ -127,6 +128,50 @@ test("the caches of a client share a bounded backlog", async () => {
     connection.refuses = undefined;
     await until(async () => !(await client.exists("backlog:two:k")));
   }
+});
+
+test("close reports only the cache's own invalidations", async () => {
+  const [connection, warnings] = [switchable(), []];
+  const [one, two, idle, last] = [1, 2, 3, 4].map(() => new Cache(connection, "own", { ...patient, onWarning: (it) => warnings.push(it) }));
+  connection.refuses = /DEL/;
+  for (const cache of [one, two]) await rejects(cache.invalidate("k"));
+  await idle.close();
+  for (const cache of [one, two]) await rejects(cache.close(), /while another cache of its client is open/);
+  await last.close();
+  deepEqual(warnings, ["Failed invalidations are lost, so their entries stay until their TTLs end: keys of the cache 'own' (1)"]);
+});
+
+test("close waits for an invalidation that is running", async () => {
+  const cache = new Cache({ withTypeMapping() {}, sendCommand: () => sleep(20).then(() => Promise.reject(new Error("connection lost"))) }, "running", patient);
+  await Promise.all([rejects(cache.invalidate("k")), rejects(cache.close(), /have not succeeded/)]);
+});
+
+test("an invalidation does not wait for a client that is reconnecting, and close gets it through", async () => {
+  const sleepy = new Redis(Number(process.env.PORT), "127.0.0.1", { retryStrategy: () => 600_000 });
+  const cache = new Cache(sleepy, "sleepy", { timeout: 600, requestTimeout: 0.05, onWarning() {} });
+  await client.set("sleepy:k", 1);
+  await client.client("KILL", "ID", await sleepy.client("ID"));
+  await until(() => sleepy.status === "reconnecting");
+  await rejects(cache.invalidate("k"), /has no connection/);
+  await cache.close().finally(() => sleepy.disconnect());
+  equal(await client.exists("sleepy:k"), 0);
+});
+
+test("a process that ends tries its failed invalidations again, or logs their loss", async () => {
+  for (const [end, isLost] of [["", false], ["process.exit()", true]]) {
+    await client.set("ending:k", 1);
+    const program = `
+      const client = new (require("ioredis"))(${process.env.PORT}, "127.0.0.1");
+      const cache = new (require(${JSON.stringify(require.resolve("../../clients/node"))}).Cache)(client, "ending");
+      client.once("end", () => cache.invalidate("k").catch(() => { ${end} })).quit();`;
+    const { status, stderr } = spawnSync(process.execPath, ["-e", program], { encoding: "utf8" });
+    deepEqual([status, await client.exists("ending:k"), stderr.includes("keys of the cache 'ending' (1)")], [0, Number(isLost), isLost]);
+  }
+});
+
+test("a loader of several keys must return a Map", async () => {
+  const cache = new Cache(new MemoryClient(), "c");
+  for (const result of [{ 1: 1 }, [{ id: 1 }], undefined]) await rejects(cache.warm([1], () => result, policy), /must return a Map/);
 });
 
 test("a paused cache sends nothing until its client has reconnected", async () => {
@@ -428,17 +473,28 @@ function builtSite(name, version = "16.5.3") {
   };
 }
 
-test("in an outage a page of the build is served, and rendered into memory once it may have missed a revalidation", async (context) => {
+test("in an outage a page of the build is served, and is stale until it has been rendered into memory", async (context) => {
   const [site, unchecked] = [builtSite("outage"), builtSite("outage")];
   let time = performance.now();
   context.mock.method(performance, "now", () => ++time);
   equal(await site.visit(), "built");
   for (const each of [site, unchecked]) each.setDown(true);
-  deepEqual([await site.visit("new"), await unchecked.visit(), await unchecked.visit()], ["built", "stale built", "built"]);
+  deepEqual([await site.visit("new"), await site.visit("newer"), await unchecked.visit(), await unchecked.visit()], ["stale built", "new", "stale built", "built"]);
   time += 10_000;
-  deepEqual([await site.visit("new"), await site.visit("newer")], ["stale built", "new"]);
+  deepEqual([await site.visit("newer"), await site.visit("newest")], ["stale new", "newer"]);
   site.setDown(false);
   equal(await site.visit(), "built");
+});
+
+test("a page that another instance has revalidated just before an outage is not fresh", async () => {
+  const [reader, renderer, writer] = [0, 1, 2].map(() => builtSite("before"));
+  await writer.request().revalidateTag([TAG]);
+  deepEqual([await renderer.visit("old"), await reader.visit()], ["miss", "old"]);
+  await writer.request().revalidateTag([TAG]);
+  for (const site of [reader, renderer]) {
+    site.setDown(true);
+    deepEqual([await site.visit("new"), await site.visit()], ["stale old", "new"]);
+  }
 });
 
 test("a known revalidation forbids the page of the build, in an outage and in an emptied cache", async () => {

@@ -28,7 +28,7 @@ from django_redis import get_redis_connection
 from django_redis.cache import RedisCache as DjangoRedis
 from larder_cache import CacheError
 from larder_cache.django import LarderCache, cache_page
-from stage import HERE, cluster, names, reserve_port, server, until
+from stage import HERE, User, cluster, names, reserve_port, server, until
 from test_manual import file_of
 
 numbers = itertools.count()
@@ -101,6 +101,31 @@ class Pages(unittest.TestCase):
             views["product_changed"](7)
             assert state() == old
         assert not set(state()) & set(old)
+
+    def test_each_invalidation_of_a_commit_is_repeated(self) -> None:
+        user = User()
+        for options in [user.login, {"USERNAME": user.name, "PASSWORD": user.name}]:
+            for order in [(0, 1, 2), (1, 2, 0), (2, 0, 1)]:
+                with self.subTest(options=options, order=order):
+                    self.commit_in_an_outage(LarderCache(url(), {"KEY_PREFIX": next(names), "OPTIONS": options}), user, order)
+
+    def commit_in_an_outage(self, backend: LarderCache, user: User, order: tuple[int, ...]) -> None:
+        """The application's own hook raises, which makes Django drop the later ones."""
+        steps = [lambda: backend.delete_on_commit("k"), lambda: backend.invalidate_tags_on_commit("t"), lambda: transaction.on_commit(lambda: 1 / 0)]
+        page = f"{backend.key_prefix}:page"
+        backend.set_many({"k": "old", "other": 1})
+        server().ask("CACHE.SET", page, 1, "TTL", 600_000, "TAGS", 1, f"{backend.key_prefix}:t")
+        user.forbid()
+        with self.assertLogs("larder_cache") as logs, self.assertRaises(ZeroDivisionError), transaction.atomic():
+            for at in order:
+                steps[at]()
+            with suppress(KeyError), transaction.atomic():
+                backend.delete_on_commit("other")
+                raise KeyError
+        assert sum("repeated in the background" in it for it in logs.output) == 2
+        assert (backend.get("k"), "k" in backend, backend.get_many(["k", "other"]), backend.get_or_set("k", "new")) == (None, False, {"other": 1}, "new")
+        user.allow()
+        until(lambda: not server().client.exists(page) and backend.get_or_set("k", "new") == backend.get("k") == "new")
 
     def test_the_guides_fragment(self) -> None:
         render = engines["django"].from_string(file_of("django", "{% load")).render

@@ -1,8 +1,11 @@
 """A failed invalidation is repeated, and its entries are not served meanwhile. A user without the rights to delete stands for the outage."""
 
 import asyncio
+import itertools
 import os
 import socket
+import subprocess
+import sys
 import threading
 import time
 import unittest
@@ -12,7 +15,6 @@ from unittest import mock
 
 import redis.asyncio
 from larder_cache import AsyncCache, Cache, CacheError
-from larder_cache.django import LarderCache
 from stage import (
     LIBRARIES,
     PATIENCE,
@@ -26,6 +28,25 @@ from stage import (
     worker,
 )
 from test_patterns import keep
+
+# It ends right after a failed invalidation. With time for a last try, it first gives its user the rights back.
+ENDING = """
+import asyncio, contextlib, sys, redis.asyncio
+from larder_cache import AsyncCache, Cache, CacheError, _backlog
+kind, port, user, name, seconds = sys.argv[1:]
+_backlog.LAST_TRY, options = int(seconds), {"port": int(port), "username": user, "password": user}
+
+async def main():
+    with contextlib.suppress(CacheError):
+        if kind == "threads":
+            Cache(redis.Redis(**options), name).invalidate("k")
+        else:
+            await AsyncCache(redis.asyncio.Redis(**options), name).invalidate("k")
+    if int(seconds):
+        redis.Redis(port=int(port)).execute_command("ACL", "SETUSER", user, "+@all")
+
+asyncio.run(main())
+"""
 
 
 def slow_proxy(word: bytes, seconds: float) -> int:
@@ -139,7 +160,7 @@ class Python(unittest.TestCase):
         until(lambda: reader.get("k") and reader._engine.local.entries)
         self.user.forbid()
         self.assertRaises(CacheError, writer.invalidate_tags, "t")
-        writer.close()
+        self.assertRaises(CacheError, writer.close)
         assert reader.get("k") is None
         self.user.allow()
         until(lambda: not server().client.exists(f"{self.name}:k"))
@@ -191,13 +212,41 @@ class Python(unittest.TestCase):
         server().ask("CACHE.SET", f"{self.name}:k", 1, "TTL", 600_000)
         asyncio.run(scene())
 
-    def test_django_repeats_delete_on_commit(self) -> None:
-        for options in [self.user.login, {"USERNAME": self.user.name, "PASSWORD": self.user.name}]:
-            cache = LarderCache(f"redis://127.0.0.1:{server().port}", {"KEY_PREFIX": next(names), "OPTIONS": options})
-            cache.set_many({"k": "old", "other": 1})
+    def test_close_reports_only_the_caches_own_invalidations(self) -> None:
+        one, two, idle, last = (Cache(self.client, self.name) for _ in range(4))
+        self.user.forbid()
+        for cache in [one, two]:
+            self.assertRaises(CacheError, cache.invalidate, "k")
+        idle.close()
+        for cache in [one, two]:
+            self.assertRaisesRegex(CacheError, "while another cache of its client is open", cache.close)
+        with self.assertLogs("larder_cache", "ERROR"):
+            last.close()
+
+    def test_close_waits_for_an_invalidation_that_is_running(self) -> None:
+        async def scene() -> None:
+            async with redis.asyncio.Redis(port=server().port, **self.user.login) as client:
+                cache = AsyncCache(client, self.name)
+                outcomes = await asyncio.gather(cache.invalidate("k"), cache.close(), return_exceptions=True)
+                assert [type(it) for it in outcomes] == [CacheError, CacheError]
+
+        self.user.forbid()
+        with self.assertLogs("larder_cache", "ERROR"):
+            asyncio.run(scene())
+
+    def test_a_process_that_ends_tries_again_or_logs_the_loss(self) -> None:
+        for kind, is_back in itertools.product(["threads", "asyncio"], [True, False]):
+            server().ask("SET", f"{self.name}:k", 1)
             self.user.forbid()
-            with mock.patch("django.db.transaction.on_commit", lambda work, using: work()):
-                self.assertRaises(redis.RedisError, cache.delete_on_commit, "k")
-            assert (cache.get("k"), "k" in cache, cache.get_many(["k", "other"]), cache.get_or_set("k", "new")) == (None, False, {"other": 1}, "new")
-            self.user.allow()
-            until(lambda cache=cache: cache.get_or_set("k", "new") == cache.get("k") == "new")
+            command = [sys.executable, "-c", ENDING, kind, str(server().port), self.user.name, self.name, str(PATIENCE if is_back else 0)]
+            errors = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE, check=True).stderr
+            assert server().client.exists(f"{self.name}:k") == (f"keys of the cache '{self.name}' (1)" in errors) != is_back, errors
+
+    def test_warming_does_not_wait_for_the_pause_after_an_outage(self) -> None:
+        cache = Cache(self.client, self.name)
+        with mock.patch("larder_cache._store.PAUSE", 600), mock.patch.object(self.client, "execute_command", side_effect=redis.ConnectionError):
+            for _ in range(3):
+                cache.get("k")
+            self.assertRaises(CacheError, cache.invalidate, "k")
+        assert cache.warm(["k"], lambda _: {"k": 1}, ttl=600) == cache.get("k") == 1
+        self.assertRaisesRegex(TypeError, "must return a dict", cache.warm, ["other"], list, ttl=600)

@@ -13,6 +13,7 @@ from larder_cache.testing import AsyncMemoryClient, MemoryClient
 from stage import (
     LIBRARIES,
     WITH_DOUBLES,
+    User,
     Worker,
     each,
     names,
@@ -167,6 +168,35 @@ class Lifetimes(unittest.TestCase):
     def test_warming_fails_in_an_outage(self, one: Worker) -> None:
         one.open(port=reserve_port(), mode="down", request_timeout=0.05).tell("warm a")
         one.expect("got CacheError")
+
+    @each(LIBRARIES)
+    def test_warming_fails_if_its_values_are_not_stored(self, one: Worker) -> None:
+        user = User()
+        one.open(python=user.login, node=user.login).tell("warm a")
+        one.expect("load a")
+        user.forbid("cache.set")
+        one.tell("answer 1")
+        one.expect("got CacheError")
+
+    @each(WITH_DOUBLES)
+    def test_warming_reports_a_failed_refresh_and_does_not_pause(self, one: Worker) -> None:
+        with_stale(one, "a", refresh_pause=600)
+        for answer, result in [("fail", "fail"), ("3", "1")]:
+            one.tell("warm a")
+            one.expect("load a")
+            one.tell(f"answer {answer}")
+            one.expect(f"got {result}")
+        one.tell("read a", "3")
+
+    @each(WITH_DOUBLES)
+    def test_warming_loads_a_refused_key_once_more_and_counts_what_is_stored(self, one: Worker) -> None:
+        one.open().tell("warm a b c")
+        for keys, invalidated in [("a b", "a"), ("a", "x"), ("c", "c"), ("c", "c")]:
+            one.expect(f"load {keys}")
+            one.tell(f"invalidate {invalidated}")
+            one.tell("answer 3")
+        one.expect("got 2")
+        assert [one.ask(f"read {key}") for key in "abc"] == ["3", "3", "missing"]
 
 
 class Python(unittest.TestCase):

@@ -86,6 +86,7 @@ class Values(unittest.TestCase):
             assert cache.get_or_load("k", str, ttl=600) == "k" and cache.stats()["fallbacks"] == 1
             assert asyncio.run(async_cache.get_or_load("k", lambda key: asyncio.sleep(0, key), ttl=600)) == "k"
         self.assertRaises(CacheError, cache.invalidate_tags, "t")
+        self.assertRaises(CacheError, cache.close)
 
     def test_a_lease_is_released_after_a_lost_connection_or_a_cancellation(self) -> None:
         class Flaky(redis.asyncio.Redis):

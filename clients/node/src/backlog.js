@@ -4,23 +4,29 @@
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
 const { CacheTimeout, TagsUnsupported } = require("./errors.js");
+const { atExit, cancelAtExit } = require("./exit.js");
 const { now, within } = require("./waiting.js");
 
 /**
  * @import { Store } from "./store.js"
  * @typedef {"keys" | "tags" | "patterns"} Kind
- * @typedef {{store: Store, prefix: string, scope: string, everything: string, timeout: number}} Member A cache. The pattern `everything` empties it.
- * @typedef {Map<string, number>} Items Each has a ticket. It stays if it gets a new one while it is being repeated, because that request may be too early.
+ * @typedef {{name: string}} Author It stands for a cache, without keeping it alive.
+ * @typedef {{store: Store, author: Author, prefix: string, scope: string, everything: string, timeout: number}} Member A cache. The pattern `everything` empties it.
+ * @typedef {Map<string, Author[]>} Items The list is replaced if an item fails again. The item then outlasts a running repetition, which may be too early.
  */
 
 const RETRY_MS = 250;
+/** For this long, `close` and the end of the process wait for a server that cannot be reached. */
+const LAST_TRY = 5;
 const PAGE = 256;
 /** The bound counts the length of each key or tag, and what a Map needs beside it. */
 const BYTES_MAX = 16 << 20;
-const ITEM_BYTES = 100;
+const ITEM_BYTES = 160;
 /** Each pattern costs the server a pass over all of its keys. */
 const PATTERNS_MAX = 100;
 const SWEEP_TIMEOUT_MAX = 120;
+/** An application may create a cache for each request, and each may invalidate the same key. */
+const AUTHORS_MAX = 1000;
 
 class Backlog {
   /** The keys, the tags of each scope, and the patterns of each cache's prefix. @type {Record<Kind, Map<string, Items>>} */
@@ -29,7 +35,6 @@ class Backlog {
   #members = new Set();
   /** @type {FinalizationRegistry<WeakRef<Member>>} */
   #dropped = new FinalizationRegistry((reference) => this.#members.delete(reference));
-  #tickets = 0;
   #size = 0;
   #isAttended = false;
   /** Is set once a pattern has outlasted the client's own timeout. */
@@ -51,10 +56,39 @@ class Backlog {
     void this.#drain(member);
   }
 
-  /** @param {Member} member */
-  leave(member) {
+  /** Gives the cache's own items a last try, and all items if no other cache is open. Returns whether some of its own remain. @param {Member} member */
+  async leave(member) {
+    const hasOwn = () => this.#items().some(({ authors }) => authors.includes(member.author));
+    const isLast = () => [...this.#members].every((it) => (it.deref() ?? member) === member);
+    await this.#lastTry(member, () => (isLast() ? !this.isEmpty : hasOwn()));
     for (const reference of this.#members) if ((reference.deref() ?? member) === member) this.#members.delete(reference);
     this.isStopped = !this.#members.size;
+    if (this.isStopped) this.#reportLoss(member);
+    return hasOwn();
+  }
+
+  #items() {
+    return Object.entries(this.#groups).flatMap(([kind, groups]) => [...groups.values()].flatMap((items) => [...items.values()].map((authors) => ({ kind, authors }))));
+  }
+
+  /** Keys may be secrets, such as those of sessions, so only their number is logged. @param {Member} member */
+  #reportLoss({ store }) {
+    cancelAtExit(this);
+    const counts = new Map();
+    for (const what of this.#items().map(({ kind, authors }) => `${kind} of the cache '${authors[0].name}'`)) counts.set(what, (counts.get(what) ?? 0) + 1);
+    const lost = [...counts].map(([what, count]) => `${what} (${count})`).join(", ");
+    if (lost) store.warnOnce("lost", `Failed invalidations are lost, so their entries stay until their TTLs end: ${lost}`);
+  }
+
+  /** Tries once, and again while the client has no connection. @param {Member} member @param {() => boolean} isPending */
+  async #lastTry(member, isPending) {
+    const deadline = now() + LAST_TRY;
+    while (isPending() && now() < deadline) {
+      const wasOffline = member.store.isOffline();
+      await member.store.withConnection((store) => this.repeat({ ...member, store }), deadline - now()).catch(() => {});
+      if (!isPending() || (!wasOffline && !member.store.isOffline())) return;
+      await sleep(RETRY_MS);
+    }
   }
 
   /** Only the server knows the tags of an entry, so a tag covers its whole scope, and a pattern its whole cache. @param {string} name @param {string} scope */
@@ -67,34 +101,38 @@ class Backlog {
   add(member, kind, items) {
     this.grownAt = now();
     const owner = { keys: "", tags: member.scope, patterns: member.prefix }[kind];
-    if (!items.every((item) => this.#insert(kind, owner, item))) {
+    if (!items.every((item) => this.#insert(member.author, kind, owner, item))) {
       const concerned = kind === "tags" ? [...this.#members].map((it) => it.deref() ?? member).filter((it) => it.scope === owner) : [member];
-      for (const { prefix, everything } of concerned) this.#insert("patterns", prefix, everything, true);
+      for (const { prefix, everything } of concerned) this.#insert(member.author, "patterns", prefix, everything, true);
       member.store.warnOnce("overflow", "Too many invalidations have failed to remember each. The caches of this process that they concern will be emptied instead.");
     }
     void this.#drain(member);
   }
 
-  /** @param {Kind} kind @param {string} owner @param {string} item */
-  #insert(kind, owner, item, isForced = false) {
+  /** @param {Author} author @param {Kind} kind @param {string} owner @param {string} item */
+  #insert(author, kind, owner, item, isForced = false) {
     /** @type {Items} */
     const items = this.#groups[kind].get(owner) ?? new Map();
     if (!items.has(item)) {
       if (!isForced && (this.#size >= BYTES_MAX || (kind === "patterns" && items.size >= PATTERNS_MAX))) return false;
       this.#size += item.length + ITEM_BYTES;
     }
-    this.#groups[kind].set(owner, items.set(item, this.#tickets++));
+    const others = (items.get(item) ?? []).filter((it) => it !== author).slice(-AUTHORS_MAX);
+    this.#groups[kind].set(owner, items.set(item, others.concat(author)));
     return true;
   }
 
   /** @param {Member} member */
   async #drain(member) {
+    if (this.isEmpty) return;
+    atExit(this, { lastTry: () => this.#lastTry(member, () => !this.isEmpty), report: () => this.#reportLoss(member) });
     if (this.#isAttended) return;
     for (this.#isAttended = true; !this.isEmpty && !this.isStopped; ) {
       await sleep(RETRY_MS, null, { ref: false });
       if (!this.isStopped) await this.repeat(member);
     }
     this.#isAttended = false;
+    if (this.isEmpty) cancelAtExit(this);
   }
 
   /** Sends each group until one of its pages fails altogether. @param {Member} member */
@@ -106,12 +144,12 @@ class Backlog {
         for (let hasProgress = true; hasProgress && items.size && !member.store.isReconnecting(); ) {
           const page = firstOf(items, kind === "patterns" ? 1 : PAGE);
           const outcomes = await this.#send(member, kind, owner, page.map(([item]) => item));
-          for (const [at, [item, ticket]] of page.entries()) {
-            if (items.get(item) !== ticket) continue;
+          for (const [at, [item, authors]] of page.entries()) {
+            if (items.get(item) !== authors) continue;
             items.delete(item);
             // A failed item goes to the end, so that the keys of an unavailable shard do not keep the others waiting.
             if (outcomes[at]) this.#size -= item.length + ITEM_BYTES;
-            else items.set(item, ticket);
+            else items.set(item, authors);
           }
           if (!items.size && groups.get(owner) === items) groups.delete(owner);
           hasProgress = outcomes.includes(true);

@@ -17,10 +17,10 @@ const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
 
 /**
  * @import { Cache as Api, Client, Key, Loader, Options, Policy } from "./index.js"
- * @import { Entry } from "./store.js"
+ * @import { Entry, Outcome } from "./store.js"
  */
 /**
- * @typedef {Policy & {tags: readonly string[], loader: Loader<any, any>, isBatch: boolean, isWarming: boolean, loaded: number, began: number, deadline: number}} Call
+ * @typedef {Policy & {tags: readonly string[], loader: Loader<any, any>, isBatch: boolean, isWarming: boolean, outcomes?: Map<string, Outcome>, began: number, deadline: number}} Call
  * @typedef {{key: Key, name: string, entry: Entry}} Item
  */
 /**
@@ -36,6 +36,7 @@ const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
  */
 
 const REFRESH_CHECKS_MAX = 1000;
+const UNWARMED = "the cache cannot be warmed: it is unavailable or full, or a failed invalidation is still being repeated";
 
 /** Returns a glob pattern that matches only this text. @param {string} text */
 const escaped = (text) => text.replace(/[*?[\]\\]/g, "\\$&");
@@ -46,6 +47,8 @@ class Cache {
   #flights = new Map();
   /** When the refresh of a stale key is next examined. @type {Map<string, number>} */
   #refreshChecks = new Map();
+  /** The invalidations that have neither succeeded nor reached the backlog. @type {Set<Promise<void>>} */
+  #invalidations = new Set();
   /** @type {Parts} */
   #parts;
   #store;
@@ -77,7 +80,7 @@ class Cache {
       name: (key) => this.#name(key),
       scoped: (tags) => scopedTags(this.#scope, tags),
     };
-    this.#member = { store: this.#store, prefix: this.#prefix, scope: this.#scope, everything: `${escaped(this.#prefix)}*`, timeout: settings.timeout };
+    this.#member = { store: this.#store, author: { name }, prefix: this.#prefix, scope: this.#scope, everything: `${escaped(this.#prefix)}*`, timeout: settings.timeout };
     this.#store.backlog.join(this.#member);
   }
 
@@ -101,15 +104,31 @@ class Cache {
     if (!(batchSize >= 1)) throw new RangeError("batchSize must be at least 1");
     /** @type {Key[]} */
     const batch = [];
-    let loaded = 0;
+    let stored = 0;
     const load = async () => {
-      const call = { ...this.#call(loader, policy, true), isWarming: true };
-      await unlessAborted(this.#getMany(batch.splice(0), call), policy.signal);
-      loaded += call.loaded;
+      let rest = batch.splice(0);
+      // An invalidation or a restart of the server ends leases, so refused keys get a second turn.
+      for (let turn = 0; turn < 2; turn++) {
+        const outcomes = await unlessAborted(this.#warmBatch(rest, this.#call(loader, policy, true)), policy.signal);
+        stored += [...outcomes.values()].filter((it) => it === "stored").length;
+        rest = rest.filter((key) => outcomes.get(this.#name(key)) === "refused");
+        if (!rest.length) break;
+      }
     };
     for await (const key of keys) if (batch.push(key) >= batchSize) await load();
     await load();
-    return loaded;
+    return stored;
+  }
+
+  /** @param {Key[]} keys @param {Call} call */
+  async #warmBatch(keys, call) {
+    /** @type {Map<string, Outcome>} */
+    const outcomes = new Map();
+    await this.#store.backlog.repeat({ ...this.#member, timeout: this.#parts.settings.requestTimeout });
+    this.#store.endPauses(keys.map((key) => this.#name(key)));
+    await this.#getMany(keys, { ...call, isWarming: true, outcomes });
+    if ([...outcomes.values()].includes("failed")) throw new CacheError(UNWARMED);
+    return outcomes;
   }
 
   /** @param {Key} key @param {Call["loader"]} loader @param {Policy} policy */
@@ -155,7 +174,7 @@ class Cache {
     const items = names.map((name, at) => ({ key: byName.get(name), name, entry: entries[at] }));
     if (call.isWarming && entries.some((it) => it.state === "down")) {
       for (const { name, entry } of items) void this.#store.release(name, entry);
-      throw new CacheError("the cache is unavailable or full, so it cannot be warmed");
+      throw new CacheError(UNWARMED);
     }
     const unserved = [];
     for (const { key, name, entry } of this.#parts.refreshes.takeOver(this.#parts, call, items)) {
@@ -256,11 +275,10 @@ class Cache {
     const { refreshes, settings, store: { backlog } } = this.#parts;
     this.#local?.close();
     await refreshes.finish(Math.min(settings.maxWait, settings.timeout));
-    await backlog.repeat({ ...this.#member, timeout: settings.requestTimeout });
-    backlog.leave(this.#member);
-    if (backlog.isStopped && !backlog.isEmpty) {
-      throw new CacheError("the cache is closed, but some invalidations have never succeeded: their entries stay until their TTLs end");
-    }
+    await Promise.allSettled(this.#invalidations);
+    if (!(await backlog.leave(this.#member))) return;
+    const fate = backlog.isStopped ? "their entries stay until their TTLs end" : "they are repeated only while another cache of its client is open";
+    throw new CacheError(`the cache is closed, but some of its invalidations have not succeeded: ${fate}`);
   }
 
   #checkOpen() {
@@ -270,18 +288,32 @@ class Cache {
   /** @param {Promise<void>} work @param {import("./backlog.js").Kind} kind @param {string[]} items */
   async #invalidating(work, kind, items) {
     const names = kind === "keys" ? items : undefined;
+    const attempt = this.#whileConnected(work);
+    this.#invalidations.add(attempt);
     try {
-      await within(work, this.#timeout);
+      await attempt;
     } catch (cause) {
       if (cause instanceof CacheError && !(cause instanceof CacheTimeout)) throw cause;
       refuseShared(cause);
       this.#store.backlog.add(this.#member, kind, items);
       throw new CacheError(`the invalidation failed, and is repeated in the background: ${cause}`, { cause });
     } finally {
+      this.#invalidations.delete(attempt);
       for (const name of names ?? this.#flights.keys()) this.#flights.delete(name);
       for (const name of names ?? []) this.#parts.crowds.delete(name);
       this.#local?.forget(names);
     }
+  }
+
+  /** A connected server gets the whole `timeout`, because a pattern may need it. A client without a connection only queues the work. @param {Promise<void>} work */
+  async #whileConnected(work) {
+    const deadline = now() + this.#timeout;
+    const ended = work.then(() => true, () => true);
+    while (!(await within(ended, Math.min(this.#parts.settings.requestTimeout, deadline - now())).catch(() => false))) {
+      if (this.#store.isOffline()) throw new CacheTimeout("the client has no connection to the server");
+      if (now() >= deadline) throw new CacheTimeout("the server has not answered within 'timeout'");
+    }
+    await work;
   }
 
   /** @param {Key} key */
@@ -301,7 +333,7 @@ class Cache {
     checkLifetime(policy);
     if (!Array.isArray(tags)) throw new TypeError("tags must be an array of strings");
     const began = now();
-    return { loader, ttl, stale, tags, signal, isBatch, isWarming: false, loaded: 0, began, deadline: began + this.#timeout };
+    return { loader, ttl, stale, tags, signal, isBatch, isWarming: false, began, deadline: began + this.#timeout };
   }
 
   /** @param {string} name @param {Call} [call] */

@@ -96,7 +96,7 @@ export class Cache {
   getOrLoad<K extends Key, V>(key: K, loader: Loader<K, V>, policy: Policy<Cached<V>>): Promise<Cached<V>>;
   /** Loads the missing keys together. A key that the loader leaves out is cached as `null`. */
   getManyOrLoad<K extends Key, V>(keys: readonly K[], loader: Loader<K[], Map<K, V>>, policy: Policy<Cached<V> | null>): Promise<Map<K, Cached<V> | null>>;
-  /** Loads the keys that are missing or stale, in batches of 100 by default, and returns their number. It rejects if the cache is unavailable. */
+  /** Loads the keys that are missing or stale, in batches of 100 by default, and returns how many it has stored. It rejects if the cache or the loader fails. */
   warm<K extends Key, V>(keys: Iterable<K> | AsyncIterable<K>, loader: Loader<K[], Map<K, V>>, policy: Policy<Cached<V> | null> & { batchSize?: number }): Promise<number>;
   /** Returns the fresh cached value, or else `undefined`, as also in an outage. It neither loads nor waits. */
   get<V = unknown>(key: Key): Promise<Cached<V> | undefined>;
@@ -115,7 +115,7 @@ export class Cache {
   invalidateTags(...tags: string[]): Promise<void>;
   /** Invalidates this cache's keys that match a glob pattern. The server examines all of its keys. */
   invalidateMatching(pattern: string): Promise<void>;
-  /** Ends the background work and its connections, but not the client. It rejects with `CacheError` if that loses an invalidation. */
+  /** Ends the background work and its connections, but not the client. It rejects with `CacheError` if one of this cache's invalidations is still pending. */
   close(): Promise<void>;
 }
 

@@ -20,6 +20,13 @@ const outerLoads = () => context.getStore()?.filter((load) => !load.isDone) ?? [
 /** Whether an error comes from the abort signal of one caller. @param {any} error */
 const isCancellation = (error) => [error, error?.cause].some((it) => /abort|cancel|^TimeoutError/i.test(`${it?.name} ${it?.code} ${it?.message}`));
 
+/** @param {any} result @returns {[any, unknown][]} */
+function pairsOf(result) {
+  const pairs = result?.[Symbol.iterator] && [...result];
+  if (pairs && pairs.every(Array.isArray)) return pairs;
+  throw new TypeError("a loader of several keys must return a Map from keys to values: convert an object with new Map(Object.entries(object))");
+}
+
 /** One call of a loader. */
 class Load {
   isDone = false;
@@ -52,7 +59,7 @@ class Load {
     } catch (error) {
       // A load that outlives its caller may fail only because that caller's connections are closed.
       this.#sharesError = false;
-      if (this.call.signal?.aborted || this.items.some(({ entry }) => entry.state !== "hit")) throw error;
+      if (this.call.isWarming || this.call.signal?.aborted || this.items.some(({ entry }) => entry.state !== "hit")) throw error;
       this.parts.store.warn("A refresh failed, so the cached value is served", error);
       return this.items;
     }
@@ -143,9 +150,8 @@ class Load {
     const load = async () => await call.loader(call.isBatch ? keys : keys[0], { addTags: (...more) => void tags.push(...more), signal: this.#controller.signal });
     const result = await context.run([this, ...this.#outer], load);
     this.#hasLoaded = true;
-    call.loaded += keys.length;
     clearTimeout(this.#abortion);
-    const byName = call.isBatch && new Map([...result].map(([key, value]) => [parts.name(key), value]));
+    const byName = call.isBatch && new Map(pairsOf(result).map(([key, value]) => [parts.name(key), value]));
     const scoped = parts.scoped(tags);
     const isCacheable = store.acceptsTags(scoped);
     const stores = items.map(async ({ key, name, crowd, entry: old }) => {
@@ -154,9 +160,13 @@ class Load {
       const [data, times] = [store.encode(value), timesOf(call, value)];
       /** @type {Item["entry"]} */
       const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data) };
-      if (!isCacheable || !times) await store.decline(name, old);
-      // A miss has no token only on a server without leases.
-      else if (token || state === "miss") await store.write(name, entry, times, scoped);
+      if (isCacheable && times) {
+        // A miss has no token only on a server without leases.
+        const written = (token || state === "miss") && (await store.write(name, entry, times, scoped));
+        call.outcomes?.set(name, written || (state === "down" ? "failed" : "refused"));
+      } else {
+        await store.decline(name, old);
+      }
       // The notice of this store may arrive after the caller's next read.
       parts.local?.forget([name]);
       crowd.observe(entry);

@@ -9,6 +9,7 @@ const { millis, now, within } = require("./waiting.js");
 
 /**
  * @typedef {import("./driver.js").Word} Word
+ * @typedef {"stored" | "refused" | "failed"} Outcome What has become of a loaded value. The server refuses it if its lease has ended.
  * @typedef {object} Entry What is known of a key.
  * @property {"hit" | "miss" | "busy" | "down" | "nested"} state
  * @property {number} validAt It reflects every invalidation that was acknowledged before this time.
@@ -111,6 +112,29 @@ class Store {
 
   isReconnecting() {
     return this.#driver.isReconnecting();
+  }
+
+  isOffline() {
+    return this.#driver.isOffline();
+  }
+
+  /**
+   * Runs the work on a connection of its own if the client has none, because that may be closed, or seconds away from its next attempt.
+   * @param {(store: Store) => Promise<void>} work @param {number} seconds
+   */
+  async withConnection(work, seconds) {
+    // One connection does not reach all shards.
+    if (!this.isOffline() || this.#driver.isCluster) return within(work(this), seconds);
+    const line = await within(this.#driver.newLine(undefined, () => {}), seconds);
+    /** @type {import("./driver.js").Driver} */
+    const driver = { ...this.#driver, send: (words) => line.send(words.map(String)), primaries: async () => [driver], isReconnecting: () => false };
+    await within(line.connect().then(() => work(new Store(driver, this.#settings))), seconds).finally(line.close);
+  }
+
+  /** Lets the next read ask the server, and refresh these keys, whatever has failed before. @param {string[]} names */
+  endPauses(names) {
+    this.#failures = 0;
+    for (const name of names) this.#rests.delete(name);
   }
 
   /** @param {string} name */
@@ -319,6 +343,7 @@ class Store {
   /**
    * Stores a loaded value. An accepted token proves that the value was still valid when it was sent.
    * @param {string} name @param {Entry} entry @param {{ttl: number, stale: number}} times @param {string[]} tags
+   * @returns {Promise<Outcome>}
    */
   async write(name, entry, { ttl, stale }, tags) {
     const { data, token } = entry;
@@ -327,11 +352,16 @@ class Store {
     try {
       if (!token) await this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(ttl)}`);
       else if (Number(await this.#set(name, data, { ttl, stale }, tags, ["TOKEN", token])) === 1) entry.validAt = sent;
-      else this.count("refusedStores");
+      else {
+        this.count("refusedStores");
+        return "refused";
+      }
+      return "stored";
     } catch (error) {
       if (tags.length && /tags are off|syntax error/.test(`${error}`)) throw new TagsUnsupported();
       this.warn("A loaded value was not stored", error);
       void this.release(name, entry);
+      return "failed";
     }
   }
 

@@ -104,7 +104,7 @@ class Cache:
         self, keys: Iterable[K], loader: Callable[[list[K]], Mapping[K, V]], *,
         ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), batch_size: int = 100,
     ) -> int:
-        """Loads the keys that are missing or stale, one batch at a time, and returns their number. It fails if the cache is unavailable."""
+        """Loads the keys that are missing or stale, one batch at a time, and returns how many it has stored. It fails if the cache or the loader does."""
         return finish(self._engine.warm(keys, lambda: Call(loader, ttl, stale, tags, self._timeout), batch_size))
 
     def get(self, key: Key, default: Any = None) -> Any:
@@ -151,7 +151,7 @@ class Cache:
         finish(self._engine.invalidate_matching(pattern))
 
     def close(self) -> None:
-        """Ends the background work and its connections, but not the client. It raises `CacheError` if that loses an invalidation."""
+        """Ends the background work and its connections, but not the client. It raises `CacheError` if one of this cache's invalidations is still pending."""
         finish(self._engine.close())
 
     def __enter__(self) -> Self:
@@ -190,7 +190,7 @@ class AsyncCache:
         self, keys: Iterable[K], loader: Callable[[list[K]], Awaitable[Mapping[K, V]]], *,
         ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), batch_size: int = 100,
     ) -> int:
-        """Loads the keys that are missing or stale, one batch at a time, and returns their number. It fails if the cache is unavailable."""
+        """Loads the keys that are missing or stale, one batch at a time, and returns how many it has stored. It fails if the cache or the loader does."""
         return await self._engine.warm(keys, lambda: Call(loader, ttl, stale, tags, self._timeout), batch_size)
 
     async def get(self, key: Key, default: Any = None) -> Any:
@@ -236,7 +236,7 @@ class AsyncCache:
         await self._engine.invalidate_matching(pattern)
 
     async def close(self) -> None:
-        """Ends the background work and its connections, but not the client. It raises `CacheError` if that loses an invalidation."""
+        """Ends the background work and its connections, but not the client. It raises `CacheError` if one of this cache's invalidations is still pending."""
         await self._engine.close()
 
     async def __aenter__(self) -> Self:

@@ -3,31 +3,41 @@
 All caches of a client share one backlog, because they can share keys and tags.
 """
 
+import asyncio
+import atexit
 import itertools
 import math
 import threading
-from collections import OrderedDict
+import time
+from collections import Counter, OrderedDict
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet
 
 from ._options import TagsUnsupported
-from ._runtime import now
+from ._runtime import Deadline, Threads, log, now
 
 if TYPE_CHECKING:
     from ._engine import Engine
     from ._store import Store
 
 RETRY = 0.25
+# For this long, the end of the process or of its event loop waits for the backlog.
+LAST_TRY = 5
 PAGE = 256
 # The bound counts the length of each key or tag, and what Python needs beside it.
 BYTES_MAX = 16 << 20
-ITEM_BYTES = 160
+ITEM_BYTES = 220
 # Each pattern costs the server a pass over all of its keys.
 PATTERNS_MAX = 100
 SWEEP_TIMEOUT_MAX = 120
+# An application may create a cache for each request, and each may invalidate the same key.
+AUTHORS_MAX = 1000
 OVERFLOW = "Too many invalidations have failed to remember each. The caches of this process that they concern will be emptied instead."
 DROPPED = "Too many invalidations have failed to remember each, so further ones are not repeated."
+LOST = "Failed invalidations are lost, so their entries stay until their TTLs end: %s"
 
 
 class Group(NamedTuple):
@@ -39,12 +49,23 @@ class Group(NamedTuple):
 KEYS = Group("keys")
 
 
+@dataclass(eq=False)
+class Author:
+    """Stands for a cache in the backlog, without keeping it alive."""
+
+    name: str
+
+
+class Item(NamedTuple):
+    """It is replaced if it fails again. It then outlasts a repetition that is running, because that request may be too early."""
+
+    authors: tuple[Author, ...]
+
+
 class Backlog:
     def __init__(self) -> None:
         self.engines: WeakSet[Engine] = WeakSet()
-        # Each item has a ticket. It stays if it gets a new one while it is being repeated, because that request may be too early.
-        self.groups: dict[Group, OrderedDict[str, int]] = {}
-        self.tickets = itertools.count()
+        self.groups: dict[Group, OrderedDict[str, Item]] = {}
         self.size = 0
         # Local copies from before this time may be among the outdated entries.
         self.grown_at = -math.inf
@@ -69,6 +90,19 @@ class Backlog:
             self.engines.discard(engine)
             self.is_stopped = not self.engines
 
+    def items(self) -> list[tuple[Group, Item]]:
+        with self.lock:
+            return [(group, item) for group, items in self.groups.items() for item in items.values()]
+
+    def has_items_of(self, engine: "Engine") -> bool:
+        return any(engine.author in item.authors for _, item in self.items())
+
+    def report_loss(self) -> None:
+        """Keys may be secrets, such as those of sessions, so only their number is logged."""
+        counts = Counter(f"{group.kind} of {item.authors[0].name}" for group, item in self.items())
+        if counts:
+            log.error(LOST, ", ".join(f"{what} ({count})" for what, count in counts.items()))
+
     def has_key(self, name: str) -> bool:
         return name in self.groups.get(KEYS, ())
 
@@ -81,23 +115,24 @@ class Backlog:
     def add(self, engine: "Engine", group: Group, items: Iterable[str]) -> None:
         with self.lock:
             self.grown_at = now()
-            fits = all(self.insert(group, item) for item in items)
+            fits = all(self.insert(engine.author, group, item) for item in items)
             if not fits:
                 for other in [it for it in self.engines if it.scope == group.owner] if group.kind == "tags" else [engine]:
                     for pattern in other.everything:
-                        self.insert(Group("patterns", other.prefix), pattern, is_forced=True)
+                        self.insert(engine.author, Group("patterns", other.prefix), pattern, is_forced=True)
         if not fits:
             engine.store.warn_once(OVERFLOW if engine.everything else DROPPED)
         self.attend(engine.store)
 
-    def insert(self, group: Group, item: str, is_forced: bool = False) -> bool:
+    def insert(self, author: Author, group: Group, item: str, is_forced: bool = False) -> bool:
         items = self.groups.get(group, OrderedDict())
         if item not in items:
             is_full = self.size >= BYTES_MAX or group.kind == "patterns" and len(items) >= PATTERNS_MAX
             if is_full and not is_forced:
                 return False
             self.size += len(item) + ITEM_BYTES
-        items[item] = next(self.tickets)
+        authors = items[item].authors if item in items else ()
+        items[item] = Item(authors if author in authors else (*authors[-AUTHORS_MAX:], author))
         self.groups[group] = items
         return True
 
@@ -122,6 +157,13 @@ class Backlog:
                     if self.is_stopped or not self.groups:
                         self.attendant = None
                         return
+        except asyncio.CancelledError:
+            # The event loop is ending, and the client cannot be used without it.
+            with suppress(TimeoutError), Deadline(LAST_TRY):
+                while self.groups and not self.is_stopped:
+                    await self.repeat(store)
+                    await store.runtime.sleep(RETRY if self.groups else 0)
+            raise
         finally:
             if self.attendant is attendant:
                 self.attendant = None
@@ -135,14 +177,14 @@ class Backlog:
                 if not done:
                     break
 
-    def page(self, group: Group) -> dict[str, int]:
+    def page(self, group: Group) -> dict[str, Item]:
         with self.lock:
             return dict(itertools.islice(self.groups.get(group, {}).items(), 1 if group.kind == "patterns" else PAGE))
 
-    def settle(self, group: Group, page: dict[str, int], done: set[str]) -> None:
+    def settle(self, group: Group, page: dict[str, Item], done: set[str]) -> None:
         with self.lock:
             items = self.groups.get(group, OrderedDict())
-            for item in [it for it, ticket in page.items() if items.get(it) == ticket]:
+            for item in [it for it, sent in page.items() if items.get(it) is sent]:
                 if item in done:
                     del items[item]
                     self.size -= len(item) + ITEM_BYTES
@@ -178,3 +220,18 @@ backlogs: WeakKeyDictionary[Any, Backlog] = WeakKeyDictionary()
 
 def backlog_of(client: Any) -> Backlog:
     return backlogs.setdefault(client, Backlog())
+
+
+@atexit.register
+def finish_at_exit() -> None:
+    """Waits for the threads that repeat. A request on this thread could block for as long as the client's timeouts and retries allow."""
+    deadline, pending = now() + LAST_TRY, [it for it in list(backlogs.values()) if it.groups and not it.is_stopped]
+    for backlog in pending:
+        stores = [it.store for it in backlog.engines if isinstance(it.runtime, Threads)]
+        # A forked child may have no such thread yet, and some versions of Python refuse to start one now.
+        with suppress(RuntimeError):
+            if stores:
+                backlog.attend(stores[0])
+            while backlog.attendant and now() < deadline:
+                time.sleep(0.02)
+        backlog.report_loss()

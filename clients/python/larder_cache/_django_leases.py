@@ -5,7 +5,6 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
-from importlib import import_module
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -14,17 +13,19 @@ from django.core.exceptions import ImproperlyConfigured
 
 from ._backlog import KEYS
 from ._codecs import Codec
+from ._commits import on_commit
 from ._django_values import PlainValues, Rendered, is_value
 from ._engine import Engine, escaped
 from ._loading import Call
-from ._options import settings_for
+from ._options import CacheError, TagsUnsupported, settings_for
 from ._renders import Renders
-from ._runtime import Threads, finish
+from ._runtime import Threads, finish, log
 from ._store import Store
 
 OPTIONS = {"max_wait", "timeout", "lease", "max_load_time", "max_fallback_loads", "refresh_pause", "on_event", "take_leases"}
 # The lease of a page is not extended, because a response may be dropped without being rendered.
 RENDER_LEASE = 60
+DEFERRED = "A deletion after a commit failed, and is repeated in the background: %s: %s"
 
 
 @dataclass(slots=True)
@@ -110,14 +111,31 @@ class Leases(BaseCache):
     def delete_on_commit(self, key: Any, version: int | None = None, using: str | None = None) -> None:
         """Deletes a key when the transaction of the database `using` commits, or at once outside a transaction.
 
-        Unlike `delete`, which also releases locks, it is repeated in the background if it fails.
+        Unlike `delete`, which also releases locks, a failure is logged and repeated in the background.
         """
-        import_module("django.db.transaction").on_commit(lambda: self._invalidate(key, version), using=using)
+        on_commit(lambda: self._invalidate(key, version), using)
+
+    def invalidate_tags_on_commit(self, *tags: str, using: str | None = None) -> None:
+        """Does for tags what `delete_on_commit` does for a key."""
+        # An invalid tag is refused while the transaction can still be rolled back.
+        self.renders.engine.scoped(tags)
+
+        def invalidate() -> None:
+            try:
+                self.invalidate_tags(*tags)
+            except TagsUnsupported:
+                raise
+            except CacheError as error:
+                log.warning("After a commit, %s", error)
+
+        on_commit(invalidate, using)
 
     def _invalidate(self, key: Any, version: int | None) -> None:
         engine, name, result = self._engines.values, self._name(key, version), None
         try:
             result = self.delete(key, version)
+        except engine.store.errors as error:
+            log.warning(DEFERRED, type(error).__name__, error)
         finally:
             # With IGNORE_EXCEPTIONS, a failure returns None.
             if result is None:

@@ -15,7 +15,7 @@ from typing import Any
 from uuid import UUID
 from weakref import WeakSet
 
-from ._backlog import KEYS, Group, backlogs
+from ._backlog import KEYS, Author, Group, backlogs
 from ._connections import is_in_memory
 from ._crowd import Crowd
 from ._lifetime import Lifetime
@@ -25,9 +25,10 @@ from ._miss import Miss
 from ._options import CacheError, CacheTimeout
 from ._refreshes import Refreshes
 from ._runtime import Work, now
-from ._store import Entry, Store, refuse_shared, scoped_tags
+from ._store import Entry, Outcome, Store, refuse_shared, scoped_tags
 
 REFRESH_CHECKS_MAX = 1000
+UNWARMED = "the cache cannot be warmed: it is unavailable or full, or a failed invalidation is still being repeated"
 Key = str | int | UUID
 
 
@@ -49,6 +50,7 @@ class Engine:
         """The patterns `everything` empty the cache if the backlog of failed invalidations overflows."""
         self.store, self.runtime, self.settings = store, store.runtime, store.settings
         self.prefix, self.scope, self.everything = prefix, store.settings.tag_scope or "", everything
+        self.author = Author(f"the cache {prefix[:-1]!r}" if prefix else "Django's cache")
         self.is_closed = False
         self.reset()
         store.backlog.join(self)
@@ -59,6 +61,8 @@ class Engine:
         self.flights: dict[str, Flight] = {}
         self.crowds: dict[str, Crowd] = {}
         self.refresh_checks: dict[str, float] = {}
+        # Each event is set when its invalidation has succeeded or reached the backlog.
+        self.invalidations: set[Any] = set()
         self.store.orphans.reset()
         self.fallback_loads = self.runtime.semaphore(self.settings.max_fallback_loads)
         self.refreshes = Refreshes(self)
@@ -166,7 +170,7 @@ class Engine:
         entries = dict(zip(missing, await self.store.read(missing, bool(call.tags)))) if missing else {}
         if call.is_warming and any(entry.state == "down" for entry in entries.values()):
             await self.store.release(entries)
-            raise CacheError("the cache is unavailable or full, so it cannot be warmed")
+            raise CacheError(UNWARMED)
         for name, entry in (await self.refreshes.take_over(await self.check_refreshes(entries, call), by_name, call)).items():
             if entry.state != "hit" or entry.token:
                 unserved[name] = entry
@@ -186,13 +190,24 @@ class Engine:
             raise TypeError("keys must be a list")
         if batch_size < 1:
             raise ValueError("batch_size must be at least 1")
-        rest, loaded = iter(keys), 0
+        self.check_open()
+        rest, stored = iter(keys), 0
         while batch := list(itertools.islice(rest, batch_size)):
-            call = new_call()
-            call.is_warming = True
-            await self.get_many(batch, call)
-            loaded += call.loaded
-        return loaded
+            outcomes = await self.warm_batch(batch, new_call())
+            # An invalidation or a restart of the server has ended these leases.
+            if refused := [key for key in batch if outcomes.get(self.name(key)) == "refused"]:
+                outcomes |= await self.warm_batch(refused, new_call())
+            stored += list(outcomes.values()).count("stored")
+        return stored
+
+    async def warm_batch(self, keys: list[Any], call: Call) -> dict[str, Outcome]:
+        call.is_warming = True
+        await self.store.backlog.repeat(self.store)
+        self.store.end_pauses(map(self.name, keys))
+        await self.get_many(keys, call)
+        if "failed" in call.outcomes.values():
+            raise CacheError(UNWARMED)
+        return call.outcomes
 
     async def check_refreshes(self, entries: dict[str, Entry], call: Call) -> dict[str, Entry]:
         """Gets tokens for the stale entries whose refresh is overdue, so that a hung one does not keep them stale."""
@@ -245,14 +260,22 @@ class Engine:
             await self.refreshes.finish(now() + min(self.settings.max_wait, self.settings.timeout))
             if self.local:
                 await self.local.close()
-            await backlog.repeat(self.store)
+            deadline = now() + self.settings.timeout
+            for ended in self.invalidations.copy():
+                await self.runtime.wait(ended, deadline)
+            if len(backlog.engines) == 1 or backlog.has_items_of(self):
+                await backlog.repeat(self.store)
         finally:
             backlog.leave(self)
-        if backlog.is_stopped and backlog.groups:
-            raise CacheError("the cache is closed, but some invalidations have never succeeded: their entries stay until their TTLs end")
+        if backlog.is_stopped:
+            backlog.report_loss()
+        if self.invalidations or backlog.has_items_of(self):
+            fate = "their entries stay until their TTLs end" if backlog.is_stopped else "they are repeated only while another cache of its client is open"
+            raise CacheError(f"the cache is closed, but some of its invalidations have not succeeded: {fate}")
 
     async def invalidating(self, work: Work[None], group: Group, items: Sequence[str]) -> None:
-        names = items if group == KEYS else None
+        names, ended = items if group == KEYS else None, self.runtime.event()
+        self.invalidations.add(ended)
         try:
             await work
         except self.store.errors as error:
@@ -265,6 +288,8 @@ class Engine:
                 self.store.backlog.add(self, group, items)
             raise
         finally:
+            self.invalidations.discard(ended)
+            ended.set()
             with self.lock:
                 for name in list(self.flights) if names is None else names:
                     self.flights.pop(name, None)

@@ -9,7 +9,7 @@ from ._crowd import Crowd, Running
 from ._lifetime import Lifetime, Seconds, Ttl
 from ._options import CacheTimeout
 from ._runtime import now
-from ._store import Entry
+from ._store import Entry, Outcome
 
 if TYPE_CHECKING:
     from ._engine import Engine
@@ -39,12 +39,12 @@ def checked_tags(tags: Sequence[str]) -> Sequence[str]:
 
 
 class Call:
-    __slots__ = ("began", "deadline", "is_batch", "is_warming", "lifetime", "loaded", "loader", "tags")
+    __slots__ = ("began", "deadline", "is_batch", "is_warming", "lifetime", "loader", "outcomes", "tags")
 
     def __init__(self, loader: Callable[[Any], Any], ttl: Ttl, stale: Seconds | None, tags: Sequence[str], timeout: float) -> None:
         self.loader, self.lifetime, self.tags = loader, Lifetime(ttl, stale), checked_tags(tags)
         self.is_batch = self.is_warming = False
-        self.loaded = 0
+        self.outcomes: dict[str, Outcome] = {}
         self.began = now()
         self.deadline = self.began + timeout
 
@@ -75,7 +75,7 @@ class Load:
                 raise CacheTimeout(TOO_LATE)
             return loaded
         except Exception as error:
-            if any(entry.state != "hit" for entry in self.entries.values()):
+            if self.call.is_warming or any(entry.state != "hit" for entry in self.entries.values()):
                 raise
             self.store.warn("A refresh failed, so the cached value is served", error)
             return self.entries
@@ -153,8 +153,9 @@ class Load:
         wanted = [self.keys[name] for name in self.entries]
         result = await self.engine.runtime.call(call.loader, wanted if call.is_batch else wanted[0])
         self.keep()
-        call.loaded += len(wanted)
         if call.is_batch:
+            if not hasattr(result, "items"):
+                raise TypeError(f"a loader of several keys must return a dict from keys to values, not {type(result).__name__}")
             result = {self.engine.name(key): value for key, value in result.items()}
         times = {}
         for name, entry in self.entries.items():
@@ -168,7 +169,9 @@ class Load:
         await store.decline({name: entry for name, entry in self.entries.items() if name not in times})
         # A miss has no token only on a server without leases.
         storable = {name: it for name, it in loaded.items() if name in times and (it.token or self.entries[name].state == "miss")}
-        await store.write(storable, times, tags)
+        for name in times:
+            call.outcomes[name] = "failed" if self.entries[name].state == "down" else "refused"
+        call.outcomes |= await store.write(storable, times, tags)
         if self.engine.local:
             # The notice of this store may arrive after the caller's next read.
             self.engine.local.forget(list(loaded))

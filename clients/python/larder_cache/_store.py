@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import import_module
 from importlib.util import find_spec
-from typing import Any
+from typing import Any, Literal
 
 from ._backlog import backlog_of
 from ._codecs import Json, changed_by_json
@@ -39,6 +39,8 @@ if stored == 1 then redis.call('SETRANGE', KEYS[1], 3, string.char(0x32)) end
 return stored"""
 OTHER_FORMAT = ("not a cache entry", "larder-client", "entry is damaged", "tags are off")
 NO_TAGS = "tags need Larder 0.4 or later with 'cache-tags yes' on every node: run 'larder cluster config set HOST:PORT cache-tags yes'"
+# What has become of a loaded value. The server refuses it if its lease has ended.
+Outcome = Literal["stored", "refused", "failed"]
 
 
 @dataclass(slots=True)
@@ -178,6 +180,12 @@ class Store:
             running = {name: end for name, end in self.rests.copy().items() if end > now()}
             self.rests = running if len(running) < RESTS_MAX * 0.9 else {}
         self.rests.update(dict.fromkeys(names, now() + self.settings.refresh_pause))
+
+    def end_pauses(self, names: Iterable[str]) -> None:
+        """Lets the next read ask the server, and refresh these keys, whatever has failed before."""
+        self.failures = 0
+        for name in names:
+            self.rests.pop(name, None)
 
     def is_resting(self, name: str) -> bool:
         return name in self.rests and now() < self.rests.get(name, -math.inf)
@@ -377,21 +385,24 @@ class Store:
             self.warn("A value was not stored", reply)
         return not isinstance(reply, Exception)
 
-    async def write(self, entries: dict[str, Entry], times: Mapping[str, Times], tags: Sequence[str]) -> None:
+    async def write(self, entries: dict[str, Entry], times: Mapping[str, Times], tags: Sequence[str]) -> dict[str, Outcome]:
         """Stores loaded values. An accepted token proves that the value was still valid when it was sent."""
         commands = [self.write_command(name, entry, *times[name], tags) for name, entry in entries.items()]
         sent, unstored = now(), {}
+        outcomes: dict[str, Outcome] = dict.fromkeys(entries, "stored")
         for (name, entry), reply in zip(entries.items(), await self.send(commands)):
             if tags and says(reply, "tags are off", "syntax error"):
                 raise TagsUnsupported(NO_TAGS) from reply
             if isinstance(reply, Exception):
                 self.warn("A loaded value was not stored", reply)
-                unstored[name] = entry
+                unstored[name], outcomes[name] = entry, "failed"
             elif entry.token and reply == 1:
                 entry.valid_at = sent
             elif entry.token:
                 self.count("refused_stores")
+                outcomes[name] = "refused"
         await self.release(unstored)
+        return outcomes
 
     async def decline(self, entries: dict[str, Entry]) -> None:
         """Ends loads whose values are not stored. An old value goes too, because the source has answered with another."""

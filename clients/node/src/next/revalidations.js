@@ -7,6 +7,7 @@
 const { createHash } = require("node:crypto");
 const { performance } = require("node:perf_hooks");
 const { setTimeout: sleep } = require("node:timers/promises");
+const { atExit, cancelAtExit } = require("../exit.js");
 const { millis, within } = require("../waiting.js");
 
 /**
@@ -187,6 +188,7 @@ class Revalidations {
   }
 
   async #catchUp() {
+    atExit(this, { report: () => this.store.warnOnce("lost", "Failed revalidations are lost, so other instances serve their entries until those are due. Revalidate them again.") });
     for (this.isBehind = true; this.#backlog.size; ) {
       await sleep(RETRY_MS, null, { ref: false });
       const tags = this.#backlog;
@@ -194,6 +196,7 @@ class Revalidations {
       await this.#invalidate(tags);
     }
     this.isBehind = false;
+    cancelAtExit(this);
   }
 
   /** @param {string[]} words */
