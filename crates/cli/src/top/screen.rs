@@ -60,7 +60,7 @@ fn summary(fleet: &Fleet) -> Line {
     let cluster = fleet.survey.as_ref().map(|survey| &survey.layout).filter(|it| !it.is_standalone);
     let kind = if cluster.is_some() { "cluster of " } else { "" };
     let plural = if servers == 1 { "" } else { "s" };
-    let noun = if keys as u64 == 1 { "key" } else { "keys" };
+    let noun = if (0.5..1.5).contains(&keys) { "key" } else { "keys" };
     let mut line = vec![
         (Style::Bold, "larder top".to_owned()),
         (

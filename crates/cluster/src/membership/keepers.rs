@@ -54,6 +54,8 @@ impl Core {
 
     fn facts(&self) -> Facts {
         let me = &self.members.me;
+        // A member that is loading will report its offset, so the wait for a silent one has not begun.
+        let awaits_load = self.keeping.agent.is_comparing() && self.has_loading_copy();
         Facts {
             now: self.now,
             timeout_ms: self.timeout(),
@@ -63,10 +65,7 @@ impl Core {
             history: self.data.history,
             syncs: self.data.syncs,
             has_aof: self.data.has_aof,
-            // A member that is loading will report its offset, so the wait for a silent one has not begun.
-            is_fit: !self.is_cut_off()
-                && !self.is_recovering()
-                && !(self.keeping.agent.is_comparing() && self.has_loading_copy()),
+            is_fit: !self.is_cut_off() && !self.is_recovering() && !awaits_load,
             may_stand: !self.settings.replica_no_failover && !self.ending && !self.data.cannot_save,
             ungranted: self.ungranted_primaries(),
             request: self.has_keepers().then(|| self.request()).flatten(),

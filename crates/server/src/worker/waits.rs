@@ -211,10 +211,13 @@ impl Worker {
     #[cold]
     pub(super) fn review_restrictions(&mut self, state: &mut WorkerState) {
         let node = &self.server.node;
+        let is_paced = || {
+            node.engine.restrictions.has(Restriction::Outrunning)
+                && self.server.replication.pacing.holds_worker()
+        };
         if !self.server.is_paused(true, self.now)
             && !node.is_throttled()
-            && !(node.engine.restrictions.has(Restriction::Outrunning)
-                && self.server.replication.pacing.holds_worker())
+            && !is_paced()
             && !self.server.cluster.is_draining()
             && !node
                 .engine

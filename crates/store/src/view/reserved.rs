@@ -194,7 +194,7 @@ mod tests {
         let mut counts = run(old, |view| _ = view.remove(b"b"));
         assert_eq!((keyspace.len(DB), keyspace.occupied_slots(DB)), (1, vec![old.slot]));
         counts.add(std::thread::scope(|scope| {
-            let set = |view: &mut View<'_>| _ = view.set_string(b"a", b"2", Deadline::None);
+            let set = |view: &mut View<'_>| view.set_string(b"a", b"2", Deadline::None);
             scope.spawn(move || run(new, set)).join().unwrap()
         }));
         assert!(!keyspace.is_free_soon(DB, new.slot));
