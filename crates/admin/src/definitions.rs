@@ -254,7 +254,7 @@ impl Pool {
         // A plan cannot rely on a node that it has not inspected, but a verdict knows that a starting node does not serve.
         for node in survey.layout.nodes.iter_mut().filter(|node| node.health == Health::Unknown) {
             if survey.states.get(&node.id).is_some_and(|state| state.is_starting) {
-                node.health = Health::Unready;
+                (node.health, node.has_never_synced) = (Health::Unready, !node.is_primary());
             }
         }
     }

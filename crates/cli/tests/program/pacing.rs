@@ -14,14 +14,20 @@ fn primary() -> Server {
     setup.option("client-output-buffer-limit", "replica 0 0 0").start()
 }
 
-/// The link of a replica that has its copy and has caught up.
-fn online_replica(primary: &Server, capabilities: &str) -> Client {
+/// The link of a replica that has just read its copy.
+fn synced_replica(primary: &Server, capabilities: &str) -> Client {
     let mut link = primary.connect();
     link.ask(format!("REPLCONF listening-port 1 capa psync2 {capabilities}"));
     link.send("PSYNC ? -1");
     let mut lines = (&mut link).lines().map(Result::unwrap);
     let len = lines.find_map(|line| line.strip_prefix('$')?.parse().ok()).unwrap();
     link.read_exact(&mut vec![0; len]).unwrap();
+    link
+}
+
+/// The same once it has caught up.
+fn online_replica(primary: &Server, capabilities: &str) -> Client {
+    let mut link = synced_replica(primary, capabilities);
     until("the replica is online and has a write", || {
         link.send("REPLCONF ACK 0");
         primary.ask("SET first 1");
@@ -74,6 +80,21 @@ fn writers_wait_for_a_slow_replica_and_are_free_once_it_is_gone() {
     let waits = primary.figure("repl_paced_writes");
     (0..5).for_each(|_| write(&mut writer));
     assert_eq!(primary.figure("repl_paced_writes"), waits);
+}
+
+#[test]
+fn writers_also_wait_for_a_replica_that_has_never_caught_up_since_its_sync() {
+    let primary = primary();
+    let (link, mut writer) = (synced_replica(&primary, ""), primary.connect());
+    let mut acknowledgements = Client::over(link.socket().try_clone().unwrap()).unwrap();
+    (0..15).for_each(|_| write(&mut writer));
+    while_reading_slowly(link, || {
+        until("a write has waited", || {
+            acknowledgements.send("REPLCONF ACK 0");
+            write(&mut writer);
+            primary.figure("repl_paced_writes") > 0
+        });
+    });
 }
 
 #[test]

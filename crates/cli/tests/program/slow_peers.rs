@@ -1,12 +1,13 @@
 //! A silent address or a slow load costs a shard seconds, and not the whole timeout or the whole load.
 
 use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
 use std::time::Duration;
 
 use larder_net::Listener;
 use larder_testing::{Cluster, Server, free_port, until};
 
-use crate::harness::larder;
+use crate::harness::{PROGRAM, larder};
 
 const KEYS: u64 = 200;
 
@@ -77,6 +78,9 @@ fn a_replica_takes_over_with_the_vote_of_one_that_is_loading() {
     for is_no_loss in [false, true] {
         let mut cluster = shard(is_no_loss);
         restart_slowly(&mut cluster[1]);
+        // It votes only for a replica that has what the primary had when they first met again.
+        std::thread::sleep(Duration::from_millis(1500));
+        cluster[0].ask("WAIT 1 0");
         cluster[0].kill().unwrap();
         until("the other replica serves", || accepts_writes(&cluster[2]));
         finish_load(&cluster[1]);
@@ -92,6 +96,10 @@ fn a_primary_serves_while_both_its_replicas_load() {
     std::thread::sleep(Duration::from_millis(2000));
     until("the primary serves", || accepts_writes(&cluster[0]));
     assert_eq!(cluster[0].ask("CLUSTER SLOTS").array()[0].array().len(), 3, "no replica is listed");
+    let status = Command::new(PROGRAM).args(["cluster", "status", &cluster[0].address()]).output();
+    let text = String::from_utf8(status.unwrap().stdout).unwrap();
+    assert!(text.contains("is at risk") && text.contains("is loading its data"), "{text}");
+    assert!(text.contains("has not synced with its primary since it started"), "{text}");
     (1..3).for_each(|node| finish_load(&cluster[node]));
 }
 

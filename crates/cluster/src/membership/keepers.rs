@@ -170,7 +170,8 @@ impl Core {
                 self.keeping.agent.bind(header.sender, founding, verdict);
             }
             Message::WasInSync { term } => self.vouched_for(header.sender, term),
-            Message::Prepare { .. } | Message::Accept { .. } if !self.may_vote() => {}
+            Message::Prepare { .. } | Message::Accept { .. }
+                if !self.may_vote() || self.may_have_more_than(sender) => {}
             Message::Chosen(roster) if !self.is_own_cluster(&roster) => {}
             message => self.keeping.agent.receive(self.now, header.sender, header.roster, message),
         }

@@ -3,8 +3,8 @@
 //! It does so with a core of its own, which is dropped when the data is loaded. The regular core then starts from nodes.conf, as after
 //! a crash. Only that one judges the data: the first leaves the life, the shutdown note and the synced history as they are.
 //!
-//! A loading node is no copy. It does not lead, it vouches for nobody, and it does not answer a primary that has restarted, because
-//! its own data may be newer. Clients are told that it has failed. Releases before 0.7 would take it for an empty replica, so
+//! A loading node is no copy. It does not lead, and it vouches for nobody. Because its own data may be newer, it does not answer a
+//! primary that has restarted, and in its own shard it votes only for a replica that is known to have at least as much. Clients are told that it has failed. Releases before 0.7 would take it for an empty replica, so
 //! nodes.conf says whether all members know better.
 
 use larder_base::time::Millis;
@@ -12,7 +12,7 @@ use larder_base::time::Millis;
 use super::action::Action;
 use super::core::{Core, Start};
 use super::keeping::Loading;
-use super::node::Node;
+use super::node::{Node, NodeKey};
 use super::settings::Settings;
 use crate::bus::{Header, status};
 use crate::nodes_conf::NodesConf;
@@ -45,7 +45,9 @@ impl Core {
     pub(super) fn restrict_actions(&mut self) {
         let Some(Loading { primary_version, has_stopped }) = self.loading else { return };
         let has_stopped = has_stopped || !self.members.me.is_replica() || !self.has_keepers();
-        let heard = self.followed_node().and_then(|primary| self.version_of(primary));
+        // A primary that has restarted may have less than this node.
+        let primary = self.followed_node().filter(|it| !it.reports(status::RECOVERING));
+        let heard = primary.and_then(|primary| self.version_of(primary));
         self.loading = Some(Loading { primary_version: primary_version.or(heard), has_stopped });
         if has_stopped {
             self.output.ready.clear();
@@ -69,6 +71,20 @@ impl Core {
             && !header.is_loading()
             && header.status & status::RECOVERING != 0
             && !flaws::has(Flaw::LoadingNodeConfirmsRestart)
+    }
+
+    /// Whether a candidate for this loading node's own shard may lack writes that are in its files. Those end before the first
+    /// version that it has heard from its primary. In no-loss mode, every member has all acknowledged writes.
+    pub(super) fn may_have_more_than(&self, sender: NodeKey) -> bool {
+        let (Some(loading), Some(node)) = (self.loading, self.members.get(sender)) else {
+            return false;
+        };
+        let has_all = loading.primary_version.is_some_and(|it| self.version_of(node) >= Some(it));
+        node.is_candidate()
+            && node.about.shard_id == self.members.me.about.shard_id
+            && !has_all
+            && !self.is_guarded()
+            && !flaws::has(Flaw::LoadingNodeVotesForAnyCopy)
     }
 
     /// Whether this loading node has seen no write of its primary.

@@ -49,6 +49,7 @@ pub(crate) enum Flaw {
     LeaseIgnoresGrant,
     GrantIsForgotten,
     LoadingNodeConfirmsRestart,
+    LoadingNodeVotesForAnyCopy,
 }
 
 #[cfg(test)]

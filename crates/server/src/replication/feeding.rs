@@ -278,7 +278,7 @@ impl<'s> ReplicaSender<'s> {
         let peer = self.replica.client.connection.stream.peer();
         notice(&format!("Partial resynchronization of {peer} from offset {from}"));
         self.replica.outlet.note_sent(from);
-        self.replica.has_caught_up.store(true, Ordering::Relaxed);
+        self.replica.is_past_sync.store(true, Ordering::Relaxed);
         self.send(line.as_bytes(), None)?;
         Ok(Some(reader))
     }
@@ -748,9 +748,7 @@ fn take(server: &dyn ReplicationHost, replica: &Replica, words: &[&[u8]], now: M
     }
     if acknowledges {
         replica.acknowledged.store(true, Ordering::Release);
-        if replica.outlet.keeps_up() {
-            replica.has_caught_up.store(true, Ordering::Relaxed);
-        }
+        replica.note_lag(end.since(applied));
     }
     acknowledges
 }

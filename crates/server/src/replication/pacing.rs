@@ -19,7 +19,7 @@ use crate::system::clock::{uptime_ms, uptime_nanos};
 use crate::system::log::{notice, warning};
 
 /// A replica is behind if more than this waits beyond its socket.
-const BEHIND_BYTES: u64 = 1 << 20;
+pub(super) const BEHIND_BYTES: u64 = 1 << 20;
 /// A replica that is behind advances if it takes so many bytes in so much time. The buffers of one that hangs take fewer.
 const PROGRESS_BYTES: u64 = 256 << 10;
 const PROGRESS_MS: i64 = 300;

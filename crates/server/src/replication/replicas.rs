@@ -11,7 +11,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::drops::Drops;
 use super::outlet::{Outlet, Pushed};
-use super::pacing::{Progress, Standing};
+use super::pacing::{BEHIND_BYTES, Progress, Standing};
 use crate::client::connection::Client;
 use crate::durability::journal::Journal;
 use crate::system::clock::uptime_ms;
@@ -31,8 +31,10 @@ pub struct Replica {
     pub acknowledged: AtomicBool,
     /// Since when it has taken each write at once, and acknowledged it soon.
     pub(super) keeping_up: Watchdog,
-    /// It has caught up after its sync. Until then, no writer waits for it.
-    pub(super) has_caught_up: AtomicBool,
+    /// It has caught up after its sync, or has stopped gaining ground. Until then, no writer waits for it.
+    pub(super) is_past_sync: AtomicBool,
+    /// The least lag at any of its acknowledgements.
+    least_lag: AtomicU64,
     progress: Mutex<Progress>,
     gone: AtomicBool,
     heard: AtomicI64,
@@ -48,7 +50,8 @@ impl Replica {
             outlet: Outlet::default(),
             acknowledged: AtomicBool::new(false),
             keeping_up: Watchdog::default(),
-            has_caught_up: AtomicBool::new(false),
+            is_past_sync: AtomicBool::new(false),
+            least_lag: AtomicU64::new(u64::MAX),
             progress: Mutex::default(),
             gone: AtomicBool::new(false),
             heard: AtomicI64::new(uptime_ms().0),
@@ -85,6 +88,14 @@ impl Replica {
         replica_state.stage == Stage::Online && has < end
     }
 
+    /// It has acknowledged all but so many bytes.
+    pub(super) fn note_lag(&self, lag: u64) {
+        let least = self.least_lag.fetch_min(lag, Ordering::Relaxed);
+        if self.outlet.keeps_up() || lag.saturating_sub(least) > BEHIND_BYTES {
+            self.is_past_sync.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Whether it follows the stream, and could take over. A tool that reads the stream listens on no port.
     fn may_lead(&self) -> bool {
         let state = self.replica_state.lock();
@@ -92,7 +103,7 @@ impl Replica {
             && state.stage == Stage::Online
             && state.port != 0
             && !state.capabilities.is_never_promoted
-            && self.has_caught_up.load(Ordering::Relaxed)
+            && self.is_past_sync.load(Ordering::Relaxed)
     }
 
     /// The address under which others reach it, as far as it told.

@@ -41,16 +41,17 @@ pub(super) const KINDS: &[Kind] = &[
         meaning: "A node without slots, such as a replica, does not answer.",
         cure: "Start the node, or replace it with `larder cluster apply`.",
         find: Find::Node(|node| {
-            (node.health.is_down() && !node.owns_slots()).then(|| absence(node, "does not answer"))
+            (node.health.is_down() && !node.owns_slots()).then(|| absence(node))
         }),
     },
     Kind {
         name: "node_unknown",
         verdict: Verdict::AtRisk,
-        meaning: "A node could not be inspected, or is loading its data.",
-        cure: "Wait for a load. Otherwise check that your login works on that node, and that you can reach its address.",
+        meaning: "A node could not be inspected.",
+        cure: "Check that your login works on that node, and that you can reach its address.",
         find: Find::Node(|node| {
-            (node.health == Health::Unknown).then(|| absence(node, "could not be inspected"))
+            (node.health == Health::Unknown)
+                .then(|| format!("Node {} could not be inspected.", node.name()))
         }),
     },
     Kind {
@@ -135,9 +136,12 @@ fn is_loading(node: &Node) -> bool {
 }
 
 /// The finding `long_work` has the progress of a load.
-fn absence(node: &Node, otherwise: &str) -> String {
-    let state =
-        if is_loading(node) { "serves nothing until it has loaded its data" } else { otherwise };
+fn absence(node: &Node) -> String {
+    let state = if is_loading(node) {
+        "serves nothing until it has loaded its data"
+    } else {
+        "does not answer"
+    };
     format!("Node {} {state}.", node.name())
 }
 

@@ -1,8 +1,9 @@
 //! The random runs, and the broken variants that they must catch.
 
 use super::restarts::{
-    fail_over_beside_a_loading_replica, restart_empty_beside_loading_replicas,
-    run_with_loading_voters, run_with_unequal_timeouts, serve_beside_two_loading_replicas,
+    fail_beside_a_stale_replica, fail_over_beside_a_loading_replica,
+    restart_empty_beside_loading_replicas, run_with_loading_voters, run_with_unequal_timeouts,
+    serve_beside_two_loading_replicas,
 };
 use super::rounds::{run, run_dying_candidates};
 use super::slow_disks::{abandon_a_proposal, crash_among_five_copies};
@@ -12,7 +13,7 @@ use crate::sim::scenarios::{for_each_seed, variable};
 
 /// Each broken variant, with a seed that catches it. If a change moves that seed, later ones are tried. To search further,
 /// name the variant in `LARDER_SIM_FLAWS`, and set `LARDER_SIM_FIRST`.
-const FLAWS: [(Flaw, u64); 13] = [
+const FLAWS: [(Flaw, u64); 14] = [
     (Flaw::SuccessorIgnoresLease, 290),
     (Flaw::ReplacedNodeIsNotTold, 4),
     (Flaw::RescueForgetsSilentNodes, 20),
@@ -26,6 +27,7 @@ const FLAWS: [(Flaw, u64); 13] = [
     (Flaw::LeaseIgnoresGrant, 0),
     (Flaw::GrantIsForgotten, 0),
     (Flaw::LoadingNodeConfirmsRestart, 0),
+    (Flaw::LoadingNodeVotesForAnyCopy, 0),
 ];
 
 #[test]
@@ -46,6 +48,7 @@ fn unequal_timeouts_give_no_two_primaries_under_random_faults() {
 #[test]
 fn a_slow_load_costs_no_majority_and_no_data() {
     for_each_seed(1, fail_over_beside_a_loading_replica);
+    for_each_seed(2, fail_beside_a_stale_replica);
     for_each_seed(1, serve_beside_two_loading_replicas);
     for_each_seed(1, restart_empty_beside_loading_replicas);
 }
@@ -98,6 +101,7 @@ fn random_runs_catch_every_broken_variant_of_failover() {
             Flaw::CandidatesOutbidEachOther => crash_among_five_copies,
             Flaw::LeaseIgnoresGrant | Flaw::GrantIsForgotten => run_with_unequal_timeouts,
             Flaw::LoadingNodeConfirmsRestart => restart_empty_beside_loading_replicas,
+            Flaw::LoadingNodeVotesForAnyCopy => fail_beside_a_stale_replica,
             _ => run,
         };
         CURRENT.set(Some(flaw));
