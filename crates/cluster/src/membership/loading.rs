@@ -65,6 +65,19 @@ impl Core {
         });
     }
 
+    /// A member has begun or ended its load.
+    pub(super) fn loading_changed(&mut self, key: NodeKey) {
+        let shard = self.members.me.about.shard_id;
+        let Some(node) = self.members.get_mut(key) else { return };
+        let is_new_copy = !node.is_loading() && node.about.shard_id == shard;
+        self.output.nodes_changed = true;
+        self.push(Action::SettingsSummaryChanged);
+        if is_new_copy && !self.manual.is_running() {
+            // A candidate's wait for better copies may have run out while this one could not be compared.
+            (self.election, self.candidate_since, self.lost_elections) = (None, None, 0);
+        }
+    }
+
     /// Whether a ping gets no answer, because that would let a restarted primary serve without having seen this node's copy.
     pub(super) fn withholds_answer(&self, header: &Header) -> bool {
         self.is_loading()

@@ -133,9 +133,8 @@ impl Core {
                 self.save_soon();
             }
         }
-        if was_loading != header.is_loading() && self.members.get_mut(key).is_some() {
-            self.output.nodes_changed = true;
-            self.push(Action::SettingsSummaryChanged);
+        if was_loading != header.is_loading() {
+            self.loading_changed(key);
         }
         if releases_pause {
             self.pause_released(key);

@@ -96,18 +96,24 @@ pub fn restart_empty_beside_loading_replicas(seed: u64, print: bool) -> Result<(
 /// The only replica that runs has missed writes, which the one that loads has in its files.
 pub fn fail_beside_a_stale_replica(seed: u64, print: bool) -> Result<(), String> {
     let mut world = with_slow_loads(seed, print, &[])?;
+    // The stale replica still counts as recent when the load ends.
+    world.setup.load_ms = 4 * world.setup.timeout + 7000;
     world.drops.extend([(0, 2), (2, 0), (1, 2), (2, 1)]);
     world.run(3 * world.setup.timeout)?;
     world.stop(1, true);
     world.start(1);
     // In half of the runs, the loading node never hears its primary.
     world.run(if seed.is_multiple_of(2) { 1000 } else { 0 })?;
+    // The socket must not deliver the missed writes once the network heals.
+    world.end_streams_of(0, false);
     world.stop(0, true);
     world.drops.clear();
     world.run(4 * world.setup.timeout + 5000)?;
     if let Some(primary) = world.primary_of(0) {
         return Err(format!("node {primary} serves without the writes that a loading node has"));
     }
+    world.run(2000)?;
+    await_primary(&mut world, 1)?;
     world.start(0);
     world.await_healing()
 }
