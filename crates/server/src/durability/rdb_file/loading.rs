@@ -38,6 +38,8 @@ use crate::tier::Loading;
 /// The size of a run of keys. With the storage tier it is smaller, because the reader can slow a load down only between runs.
 const RUN_BYTES: usize = 256 << 10;
 const RUN_BYTES_WITH_TIER: usize = 32 << 10;
+/// A smaller run takes less time to put in than to hand to another thread.
+const HANDED_BYTES_MIN: usize = 2 << 10;
 
 /// What was loaded.
 #[derive(Clone, Debug, Default)]
@@ -58,6 +60,8 @@ pub struct Loaded {
     pub definitions: Definitions,
     /// Bytes read.
     pub bytes: u64,
+    /// The threads that decoded keys beside the one that read them.
+    pub threads: usize,
     /// First and last slots of imports that cannot go on. Another node has their keys, and Valkey deletes them here, too.
     imported: Vec<(u64, u64)>,
 }
@@ -152,19 +156,21 @@ impl Load<'_> {
         let allowance = Allowance::default();
         let (queue, runs) = sync_channel::<Run<'_>>(2 * self.threads);
         let runs = Mutex::new(runs);
+        let mut started = None;
         let result = std::thread::scope(|scope| {
             // The threads end with the queue, so it belongs to this closure.
-            let (queue, mut started) = (queue, None);
+            let (queue, mut framed) = (queue, 0);
             let start = |number| {
                 let work = || self.put_runs(&putting, &runs);
                 threads::spawn_in(scope, &format!("load-{number}"), work).is_ok()
             };
             self.read(source, (&putting, &mut arrivals), &mut |keys, context| {
-                // A small file is not worth any thread.
-                if started.is_none() && keys.written_bytes() >= self.run_bytes() {
+                // A small file is not worth any thread. One run says nothing of that, because every SELECT or slot size ends a run.
+                framed += keys.written_bytes();
+                if started.is_none() && framed >= self.run_bytes() {
                     started = Some((0..self.threads).take_while(|number| start(*number)).count());
                 }
-                if started.is_none_or(|count| count == 0) {
+                if started.unwrap_or(0) == 0 || keys.written_bytes() < HANDED_BYTES_MIN {
                     return putting.put_keys(&keys, context, &mut Decoded::default());
                 }
                 let permit = allowance.take(keys.written_bytes());
@@ -178,6 +184,7 @@ impl Load<'_> {
         let mut loaded = putting.check().and(result)?;
         arrivals.note(putting.string_bytes.into_inner());
         arrivals.finish();
+        loaded.threads = started.unwrap_or(0);
         (loaded.keys, loaded.expired) = (putting.keys.into_inner(), putting.expired.into_inner());
         if !self.changes {
             loaded.definitions.snapshot_read(server);

@@ -66,6 +66,20 @@ fn threads_write_and_load_the_data_of_the_cut_whatever_happens_meanwhile() {
 }
 
 #[test]
+fn threads_load_a_large_file_whose_runs_are_all_short() {
+    for (keys, threads) in [(30, 0), (3000, 4)] {
+        let (source, target) = (server(), server());
+        let lines: Vec<_> = (0..keys).map(|it| format!("SET key:{it} {it:0500}")).collect();
+        play(&source, &lines.iter().map(String::as_str).collect::<Vec<_>>());
+        let file = write_on_threads(&source, 4, |_, _| Ok(())).unwrap();
+        let keyspace = &target.node.engine.keyspace;
+        let load = Load { server: &target, keyspace, due: Due::Keep, changes: false, threads: 4 };
+        let loaded = load.run(file.as_slice()).unwrap();
+        assert_eq!((loaded.keys, loaded.threads), (keys, threads));
+    }
+}
+
+#[test]
 fn a_snapshot_that_is_given_up_leaves_nothing_behind() {
     let server = filled();
     for pieces in [0, 3, 9] {
