@@ -68,7 +68,8 @@ impl Core {
     /// A node has answered a ping that was sent at `asked`. Releases before 0.7 state no grant.
     pub(super) fn take_grant(&mut self, key: NodeKey, asked: Millis) {
         let Some(node) = self.members.get_linked_mut(key) else { return };
-        node.grant = node.failover.and_then(|it| it.grant_ms).map(|ms| {
+        let notice = node.failover.filter(|_| !flaws::has(Flaw::LeaseIgnoresGrant));
+        node.grant = notice.and_then(|it| it.grant_ms).map(|ms| {
             let timers = Timers::new(ms.get());
             let lease_ends = asked.saturating_add(timers.lease());
             // An earlier grant that was longer is still honoured.
@@ -79,8 +80,9 @@ impl Core {
 
     /// When the lease from a voter ends at the latest, by that voter's own timeout.
     pub(super) fn granted_until(&self, voter: &Node) -> Millis {
-        let applies = self.pings_everybody() && !flaws::has(Flaw::LeaseIgnoresGrant);
-        let Some(grant) = voter.grant.filter(|_| applies) else { return Millis::MAX };
+        let Some(grant) = voter.grant.filter(|_| self.pings_everybody()) else {
+            return Millis::MAX;
+        };
         let refused = voter.refused.filter(|_| self.members.me.had_replicas);
         let refusal = Timers::new(grant.ms.unsigned_abs()).refusal();
         refused.map_or(grant.lease_ends, |at| grant.lease_ends.min(at.saturating_add(refusal)))

@@ -166,7 +166,7 @@ impl World {
             (is_in_sync && is_healthy).then(|| member.in_sync_since.unwrap_or(now));
         member.disk_fault_at = this.disk_fault.map(|_| now).or(member.disk_fault_at);
         member.honest_at = if pretends { member.honest_at } else { now };
-        match now - member.honest_at > self.setup.timeout + self.audit.fsync_ms_max {
+        match now - member.honest_at > this.timers().timeout() + self.audit.fsync_ms_max {
             true => Err(format!("node {machine} has no lease, and says that it serves")),
             false => Ok(()),
         }

@@ -35,6 +35,14 @@ pub fn run_with_unequal_timeouts(seed: u64, print: bool) -> Result<(), String> {
                 plan.push(Fault { at: cut_at + 10, kind: Kind::Kill, machine, ms: 30 });
             }
         }
+        // The draws above seldom leave the primary alone with the longer timeout.
+        if seed.is_multiple_of(4) {
+            let machine = world.primary_of(0);
+            plan = vec![
+                Fault { at: 0, kind: Kind::Timeout(3 * timeout), machine, ms: 10 * timeout },
+                Fault { at: cut_at, kind: Kind::Isolation, machine, ms: 6 * timeout },
+            ];
+        }
         world.play(&plan, &world.images())?;
         world.await_healing()
     });

@@ -25,7 +25,7 @@ const FLAWS: [(Flaw, u64); 14] = [
     (Flaw::EqualNumbersMeanEqualRosters, 2004),
     (Flaw::FailureOutlastsReturn, 4931),
     (Flaw::LeaseIgnoresGrant, 0),
-    (Flaw::GrantIsForgotten, 0),
+    (Flaw::GrantIsForgotten, 35),
     (Flaw::LoadingNodeConfirmsRestart, 0),
     (Flaw::LoadingNodeVotesForAnyCopy, 0),
 ];
