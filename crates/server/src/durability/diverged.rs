@@ -16,7 +16,7 @@ fn folders(config: &Config) -> [String; 2] {
     ["diverged", "diverged-newest"].map(|ending| format!("{}.{ending}", config.appenddirname))
 }
 
-/// The folder of the oldest copy, by [`look_for_copy`]'s last findings.
+/// The folder of the oldest copy, by `look_for_copy`'s last findings.
 pub fn oldest_folder(config: &Config, exist: [bool; 2]) -> Option<String> {
     folders(config).into_iter().zip(exist).find_map(|(folder, exists)| exists.then_some(folder))
 }

@@ -3,7 +3,7 @@
 //!
 //! Writers wait while every replica that may lead is far behind its full socket, and one of them advances. Together they keep a
 //! floor of a quarter of one worker's time. If the lag grows even then, waiting protects nothing, and the limit is lifted until a
-//! replica has caught up. [`Pacer`] has these rules, and knows neither clocks nor sockets.
+//! replica has caught up. `Pacer` has these rules, and knows neither clocks nor sockets.
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering::Relaxed;
