@@ -1,5 +1,5 @@
-//! Slots that one thread reserves for a batch of commands, which other threads then run. Nobody else can lock the slots until the
-//! batch has ended, so it becomes visible as a whole.
+//! Holds the slot locks for a batch of commands while worker threads execute it. One thread acquires all the locks and keeps them
+//! until the batch ends, so readers see either all of its writes or none.
 //!
 //! The reserving thread takes the locks in the usual order. A view borrows a reserved slot for one command at a time, and the
 //! caller ensures that no two threads want the same slot.
