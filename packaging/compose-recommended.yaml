@@ -134,7 +134,7 @@ configs:
           tcp-request inspect-delay 2s
           tcp-request content accept if { nbsrv(larder) gt 0 } || WAIT_END
           option httpchk GET /readyz?primary
-          server-template n 3 larder-nodes:6379 rise 1 fall 5
+          server-template n 3 larder-nodes:6379 rise 1 fastinter 1000 fall 3
 
       listen readers
           bind :6380

@@ -102,6 +102,12 @@ haproxy:
   annotations: {}
   labels: {}
 
+# Two small pods take the pods of a lost machine out of the Services within seconds, for which Kubernetes needs about 50 s. They may
+# list pods and patch the nodes' pods, and with HAProxy all pods of the namespace. They run only for a shape with failover.
+watch:
+  # An image before 0.7 under another tag needs false.
+  enabled: true
+
 # TLS on all ports and between the nodes. It cannot be switched on or off after the installation.
 tls:
   # A Secret with tls.crt, tls.key and ca.crt. The certificate must serve for servers and clients, and list
@@ -146,7 +152,7 @@ networkPolicy:
   # The peers that may reach the client ports and /metrics. Empty: all, even in a namespace that denies by default.
   from: []
 
-# The pods of `larder cluster apply`, backups and `helm test`.
+# The pods of `larder cluster apply`, the watch, backups and `helm test`.
 tools:
   # Backups and restores hold a few copies of the largest key.
   resources:

@@ -21,7 +21,7 @@ import manifests
 import redis
 import rendering
 import yaml
-from control_plane import CORE, NAMESPACE, ControlPlane, Object
+from control_plane import CORE, HOST, NAMESPACE, ControlPlane, Object
 from kubelet import ZONES, Kubelet, Pod
 from name_server import NameServer
 from release import CHART, Checker, Release
@@ -85,7 +85,7 @@ def check_values(cache: Release) -> None:
     # These need services that the sandbox lacks, so the API server only validates them.
     store = "backup.to=s3://b/p,restoreFrom=s3://b/p,backup.envSecret=keys,backup.caConfigMap=ca"
     text = cache.plane.helm("template", "other", CHART, f"--set={store},tls.secret=tls,tls.issuerRef.name=ca")
-    objects = {one["kind"]: one for one in yaml.safe_load_all(text) if one}
+    objects = {one["kind"]: one for one in yaml.safe_load_all(text) if one and one["metadata"]["name"] != "other-watch"}
     assert objects["Certificate"]["spec"]["secretName"] == "tls"
     for kind in ["Deployment", "CronJob"]:
         path = f"/apis/{objects[kind]['apiVersion']}/namespaces/{NAMESPACE}/{kind.lower()}s"
@@ -396,7 +396,9 @@ def main(program: str, tools: str, helm3: str, *names: str) -> None:
         kubelet = Kubelet(sandbox, plane)
         proxy_image = yaml.safe_load(Path(CHART, "values.yaml").read_text())["haproxy"]["image"]
         sandbox.add_image(proxy_image, shutil.which("haproxy"), "haproxy")
-        NameServer(sandbox).start()
+        # HAProxy needs a name server, because it reads /etc/hosts only at its start.
+        (sandbox.root / "etc/resolv.conf").write_text(f"nameserver {HOST}\n")
+        NameServer(lambda name: [one.address for one in sandbox.containers if one.process and name in one.names]).start()
         print("helm")
         try:
             plane.start()

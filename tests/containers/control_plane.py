@@ -62,17 +62,9 @@ class ControlPlane:
         return {key: (self.folder / file).read_text() for key, file in files.items()}
 
     def start(self) -> None:
-        etcd = "http://127.0.0.1:2379"
-        self.launch(f"etcd --listen-client-urls={etcd} --advertise-client-urls={etcd}")
-        self.launch(
-            f"kube-apiserver --etcd-servers={etcd} --bind-address={HOST} --advertise-address={HOST} "
-            "--endpoint-reconciler-type=none --service-cluster-ip-range=10.78.0.0/24 --authorization-mode=RBAC "
-            "--tls-cert-file=api.crt --tls-private-key-file=api.key --token-auth-file=tokens.csv "
-            f"--service-account-issuer=https://{HOST} --service-account-key-file=api.crt "
-            "--service-account-signing-key-file=api.key --feature-gates=PodTopologyLabelsAdmission=true "
-            "--disable-admission-plugins=StorageObjectInUseProtection,TaintNodesByCondition"
+        self.start_api_server(
+            "--endpoint-reconciler-type=none --disable-admission-plugins=StorageObjectInUseProtection,TaintNodesByCondition"
         )
-        until("the API server is ready", self.is_ready, seconds=300, pause=1)
         self.launch(
             "kube-controller-manager --kubeconfig=kubeconfig --leader-elect=false --secure-port=0 "
             f"--root-ca-file=ca.crt --controllers={CONTROLLERS},garbagecollector"
@@ -88,6 +80,18 @@ class ControlPlane:
         }
         (self.folder / "scheduler.json").write_text(json.dumps(scheduler))
         self.launch("kube-scheduler --config=scheduler.json --secure-port=0")
+
+    def start_api_server(self, options: str) -> None:
+        etcd = "http://127.0.0.1:2379"
+        self.launch(f"etcd --listen-client-urls={etcd} --advertise-client-urls={etcd}")
+        self.launch(
+            f"kube-apiserver --etcd-servers={etcd} --bind-address={HOST} --advertise-address={HOST} "
+            "--service-cluster-ip-range=10.78.0.0/24 --authorization-mode=RBAC --kubelet-preferred-address-types=InternalIP "
+            "--tls-cert-file=api.crt --tls-private-key-file=api.key --token-auth-file=tokens.csv "
+            f"--service-account-issuer=https://{HOST} --service-account-key-file=api.crt "
+            f"--service-account-signing-key-file=api.key --feature-gates=PodTopologyLabelsAdmission=true {options}"
+        )
+        until("the API server is ready", self.is_ready, seconds=300, pause=1)
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         self.call("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
 

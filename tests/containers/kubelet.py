@@ -118,7 +118,9 @@ class Pod(Container):
                 self.phase = "Succeeded" if code == 0 else "Failed"
             else:
                 assert code == -9, f"{self.name} has ended with {code}"
-        elif probe and now - self.probed >= probe["periodSeconds"]:
+        elif not probe:
+            self.is_ready = True
+        elif now - self.probed >= probe["periodSeconds"]:
             self.probed, self.failed_probes = now, 0 if self.passes(probe) else self.failed_probes + 1
             self.passed_probes = 0 if self.failed_probes else self.passed_probes + 1
             if self.is_ready:
@@ -147,12 +149,12 @@ class Pod(Container):
             self.was_terminated = True
 
     def report(self) -> None:
-        if (self.phase, self.is_ready) != self.reported:
+        if (self.phase, self.is_ready, self.address) != self.reported:
             now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
             ready = {"type": "Ready", "status": str(self.is_ready), "lastTransitionTime": now}
-            status = {"phase": self.phase, "conditions": [ready]}
+            status = {"phase": self.phase, "conditions": [ready], "podIP": self.address, "podIPs": None}
             self.plane.call("PATCH", f"{CORE}/pods/{self.name}/status", {"status": status})
-            self.reported = (self.phase, self.is_ready)
+            self.reported = (self.phase, self.is_ready, self.address)
 
     def names_by(self, services: list[Object]) -> list[str]:
         names = []
@@ -208,6 +210,7 @@ class Kubelet(threading.Thread):
         if uid not in self.pods:
             self.pods[uid] = Pod(self.sandbox, self.plane, manifest)
         pod = self.pods[uid]
+        pod.metadata["labels"] = metadata["labels"]
         if "deletionTimestamp" in metadata:
             pod.terminate()
             return

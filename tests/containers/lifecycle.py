@@ -72,7 +72,10 @@ def keep_names(kubelet: Kubelet) -> None:
 def keep_names_with(plane: ControlPlane, version: int) -> None:
     def identities(text: str) -> list[tuple[str, str, Object]]:
         objects = filter(None, yaml.safe_load_all(text))
-        return sorted((one["kind"], one["metadata"]["name"], one.get("spec", {}).get("selector")) for one in objects)
+        found = [(one["kind"], one["metadata"]["name"], one.get("spec", {}).get("selector")) for one in objects]
+        for _, _, selector in found:
+            (selector or {}).pop("larder/reachable", None)
+        return sorted(one for one in found if not one[1].endswith(("-watch", "-label")))
 
     def rendered(chart: str, values: Object) -> list[tuple[str, str, Object]]:
         return identities(plane.helm("template", "site", parent_of(plane, chart, values), version=version))

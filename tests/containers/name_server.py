@@ -1,22 +1,23 @@
-"""Answers DNS queries for the sandbox's names. HAProxy needs that, because it reads /etc/hosts only at its start."""
+"""Answers DNS queries for the names of Services and pods."""
 
 import socket
 import struct
 import threading
+from collections.abc import Callable
 
 from control_plane import HOST
-from sandbox import Sandbox
 
 HEADER_BYTES = 12
 TYPE_A = 1
 
 
 class NameServer(threading.Thread):
-    def __init__(self, sandbox: Sandbox) -> None:
+    """`look_up` gets a name without the cluster's domain, and returns its addresses."""
+
+    def __init__(self, look_up: Callable[[str], list[str]]) -> None:
         super().__init__(daemon=True)
-        self.sandbox, self.socket = sandbox, socket.socket(type=socket.SOCK_DGRAM)
+        self.look_up, self.socket = look_up, socket.socket(type=socket.SOCK_DGRAM)
         self.socket.bind((HOST, 53))
-        (sandbox.root / "etc/resolv.conf").write_text(f"nameserver {HOST}\n")
 
     def run(self) -> None:
         while True:
@@ -29,8 +30,7 @@ class NameServer(threading.Thread):
             labels.append(query[at + 1 : at + 1 + length].decode())
             at += 1 + length
         name, (kind,) = ".".join(labels), struct.unpack_from("!H", query, at + 1)
-        running = [one for one in self.sandbox.containers if one.process and kind == TYPE_A]
-        addresses = [one.address for one in running if name.removesuffix(".cluster.local") in one.names]
+        addresses = self.look_up(name.removesuffix(".cluster.local")) if kind == TYPE_A else []
         # Each record points back at the name in the question.
         record = struct.pack("!HHHIH", 0xC000 | HEADER_BYTES, TYPE_A, 1, 5, 4)
         header = query[:2] + struct.pack("!5H", 0x8180, 1, len(addresses), 0, 0)

@@ -44,7 +44,7 @@ class Release:
 
     def uninstall(self) -> None:
         self.plane.helm("uninstall", self.name)
-        until("the pods are gone", lambda: not self.pods() + self.pods("apply") + self.pods("haproxy"))
+        until("the pods are gone", lambda: not any(self.pods(one) for one in ["node", "apply", "haproxy", "watch"]))
 
     def pods(self, component: str = "node") -> list[Pod]:
         labels = {"app.kubernetes.io/instance": self.name, "app.kubernetes.io/name": f"larder-{component}"}

@@ -82,7 +82,8 @@ def check(kubelet: Kubelet) -> None:
     objects = [one for one in yaml.safe_load_all(text) if one]
     proxy = list(yaml.safe_load_all(render(plane, USUAL | {"haproxy": {"enabled": True}}, "--show-only=templates/haproxy.yaml")))
     (policy,) = (one for one in proxy if one["kind"] == "NetworkPolicy")
-    assert [rule["from"] for rule in policy["spec"]["ingress"]] == [USUAL["networkPolicy"]["from"]]
+    clients, probes = policy["spec"]["ingress"]
+    assert clients["from"] == USUAL["networkPolicy"]["from"] and probes["ports"] == [{"port": 8080}]
     for one in objects + proxy:
         metadata = one["metadata"]
         assert (metadata["name"][:5], metadata["namespace"], metadata["labels"]["team"]) == ("store", NAMESPACE, "shop")

@@ -16,7 +16,7 @@ pub fn run() -> Result<()> {
     for line in [
         "ruff check --quiet --no-cache clients examples tests",
         // The examples' packages are installed elsewhere.
-        "mypy --cache-dir target/lints/mypy --ignore-missing-imports examples/cities examples/semantic-cache tests/memory tests/search tests/containers/chart.py tests/containers/image.py tests/containers/systemd.py",
+        "mypy --cache-dir target/lints/mypy --ignore-missing-imports examples/cities examples/semantic-cache tests/memory tests/search tests/containers/chart.py tests/containers/lost_machine.py tests/containers/image.py tests/containers/systemd.py",
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports tests/manual",
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports --strict --allow-subclassing-any clients/python",
     ] {

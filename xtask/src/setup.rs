@@ -50,8 +50,10 @@ pub enum Need {
     MemcachedClients,
     /// Network namespaces, and the Python packages that read the manifests.
     Namespaces,
-    /// Helm 3 and 4, etcd, and the control plane of Kubernetes.
+    /// Helm 3 and 4, etcd, and the programs of Kubernetes.
     Kubernetes,
+    /// What a kubelet and kube-proxy need.
+    Containerd,
     /// The container runtime, and the shell of the image.
     Podman,
     /// The tools that build and boot Debian machines.
@@ -160,11 +162,19 @@ impl Need {
             }
             Need::Kubernetes if foreign::kubernetes().is_ok() => Ok(()),
             Need::Kubernetes => {
-                let packages = "kubernetes-helm=4.2.0 kubernetes-server=1.34.3 etcd";
+                let packages =
+                    "kubernetes-helm=4.2.0 kubernetes-server=1.34.3 kubernetes-node=1.34.3 etcd";
                 conda(packages, &tool_folder("kubernetes"))
                     .and_then(|()| conda("kubernetes-helm=3.15.1", &tool_folder("helm3")))
                     .context("set LARDER_KUBERNETES to the folder of these programs")
             }
+            Need::Containerd => require(&[
+                (&["containerd", "--version"], "containerd (Debian: containerd, runc)"),
+                (&["test", "-x", "/usr/lib/cni/ptp"], "CNI (Debian: containernetworking-plugins)"),
+                (&["iptables", "--version"], "iptables (Debian: iptables)"),
+                (&["nft", "--version"], "nft (Debian: nftables)"),
+                (&["catatonit", "--version"], "catatonit (Debian: catatonit)"),
+            ]),
             Need::Podman => require(&[
                 (&["podman", "--version"], "podman (Debian: podman, crun)"),
                 (&["busybox", "true"], "BusyBox (Debian: busybox-static)"),
@@ -233,6 +243,7 @@ impl fmt::Display for Need {
             Need::MemcachedClients => out.write_str("memcached's clients"),
             Need::Namespaces => out.write_str("network namespaces"),
             Need::Kubernetes => out.write_str("Helm and Kubernetes"),
+            Need::Containerd => out.write_str("containerd"),
             Need::Podman => out.write_str("podman"),
             Need::Nspawn => out.write_str("systemd-nspawn"),
             Need::Strace => out.write_str("strace"),

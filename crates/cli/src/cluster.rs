@@ -7,6 +7,7 @@ pub mod console;
 mod exec;
 mod settings;
 mod status;
+mod watch_pods;
 
 use std::process::ExitCode;
 
@@ -78,6 +79,8 @@ enum Action {
     Backup(backup::Backup),
     /// Write a backup with its users and options, or plain RDB files, into a cluster of any shape, or into a single server
     Restore(backup::Restore),
+    /// Take the pods of a lost machine out of the Helm chart's Services within seconds
+    WatchPods(watch_pods::Arguments),
 }
 
 #[derive(Args)]
@@ -242,6 +245,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             return ExitCode::from(USAGE_STATUS);
         }
         Action::Apply(apply) => access.and_then(|access| apply.run(&access, &arguments.login)),
+        Action::WatchPods(watch) => watch.run(),
         Action::Create(create) => access.and_then(|access| create.run(access)),
         Action::Add(add) => {
             access.and_then(|access| add.run(pool_for_new_nodes(access, &arguments.login)?))

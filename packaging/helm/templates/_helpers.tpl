@@ -47,6 +47,20 @@ Without a look-up, that is assumed wherever 0.3 could be installed. Two copies o
 {{ if dig "enabled" false (default dict .Values.haproxy) }}true{{ end }}
 {{- end }}
 
+{{/* Empty if the Services leave a lost machine to Kubernetes. The watch needs a majority of the nodes, and an image of 0.7 or later. */}}
+{{- define "larder.hasWatch" -}}
+{{- $isOld := regexMatch `^v?0\.[1-6]($|[^0-9])` (toString .Values.image.tag) -}}
+{{ if and (dig "enabled" true (default dict .Values.watch)) (not $isOld) (not (include "larder.lacksFailover" .)) }}true{{ end }}
+{{- end }}
+
+{{/* What a Service for clients selects. Takes a list of the root context and the component's name. */}}
+{{- define "larder.selector" -}}
+{{ include "larder.labels" . }}
+{{- if include "larder.hasWatch" (index . 0) }}
+larder/reachable: "true"
+{{- end }}
+{{- end }}
+
 {{- define "larder.hasVolume" -}}
 {{ if dig "enabled" true (default dict .Values.persistence) }}true{{ end }}
 {{- end }}

@@ -51,7 +51,7 @@ listen larder
     tcp-request content accept if { nbsrv(larder) gt 0 } || WAIT_END
     option httpchk GET /readyz?primary
     {{- include "larder.haproxyServers" . | nindent 4 }}
-    {{ $nodes }}:6379 rise 1 fall 5
+    {{ $nodes }}:6379 rise 1 fastinter 1000 fall 3
 {{- if (include "larder.ports" . | fromYaml).reader }}
 
 listen readers
@@ -95,7 +95,7 @@ spec:
   # The connections of one pod fail together.
   sessionAffinity: ClientIP
   trafficDistribution: PreferClose
-  selector: {{- $labels | nindent 4 }}
+  selector: {{- include "larder.selector" (list . "haproxy") | nindent 4 }}
   ports:
     {{- range $name, $port := $ports }}
     - {name: {{ $name }}, port: {{ $port }}}
@@ -194,5 +194,10 @@ spec:
       {{- with .Values.networkPolicy.from }}
       from: {{ toJson . }}
       {{- end }}
+    - ports:
+        - port: 8080
+      from:
+        - podSelector:
+            matchLabels: {{- include "larder.labels" (list . "watch") | nindent 14 }}
 {{- end }}
 {{- end }}

@@ -18,7 +18,7 @@ spec:
   {{ $name }}: {{ toJson $value }}
   {{- end }}
   {{- end }}
-  selector: {{- $labels | nindent 4 }}
+  selector: {{- include "larder.selector" (list . "node") | nindent 4 }}
   ports:
     {{- range $name, $port := $ports }}
     - {name: {{ $name }}, port: {{ $port }}}
@@ -57,7 +57,7 @@ spec:
       {{- with .Values.networkPolicy.from }}
       from:
         {{- toYaml . | nindent 8 }}
-        {{- range list "node" "apply" "backup" "test" "haproxy" }}
+        {{- range list "node" "apply" "backup" "test" "haproxy" "watch" }}
         - podSelector:
             matchLabels: {{- include "larder.labels" (list $ .) | nindent 14 }}
         {{- end }}

@@ -13,7 +13,7 @@ kind: StatefulSet
 metadata:
   name: {{ include "larder.name" $ }}
   {{- include "larder.metadata" (list $ $labels) | nindent 2 }}
-  annotations: {larder/chart: {{ quote .Chart.Name }}}
+  annotations: {larder/chart: {{ quote .Chart.Name }}{{ if include "larder.hasWatch" . }}, larder/watched: "true"{{ end }}}
 spec:
   # `larder cluster apply` sets `replicas`, because the slots must leave a pod before it stops.
   serviceName: {{ include "larder.name" $ }}-nodes

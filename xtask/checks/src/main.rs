@@ -69,6 +69,8 @@ enum Task {
     Manual(check::manual::Args),
     /// The Helm chart on a real control plane, with pods in network namespaces; needs root.
     Helm(larder_checks::Subject),
+    /// The Helm chart on two real kubelets, one of which is lost; needs root.
+    Kubelets(larder_checks::Subject),
     /// The clients of memcached, or its own tests, drive Larder.
     MemcachedClients(check::memcached::clients::Args),
     /// Heavy workloads neither empty a full cache nor pass a memory limit; beside Valkey.
@@ -141,6 +143,7 @@ fn main() -> Result<()> {
         Task::JsonDifferential(args) => check::json_differential::run(&args),
         Task::KeyPrefixes(args) => check::key_prefixes::run(&args),
         Task::Helm(subject) => check::manifests::run_chart(&subject),
+        Task::Kubelets(subject) => check::manifests::run_kubelets(&subject),
         Task::Manifests(args) => check::manifests::run(&args),
         Task::Manual(args) => check::manual::run(&args),
         Task::MemcachedClients(args) => check::memcached::clients::run(&args),

@@ -95,7 +95,7 @@ impl Coverage {
         self.add_check_kit()?;
         let task = match line.split(' ').next().unwrap_or(line) {
             "outages" | "sweeps" => "applications".to_owned(),
-            "helm" => "manifests".to_owned(),
+            "helm" | "kubelets" => "manifests".to_owned(),
             "image" | "systemd" => "packages".to_owned(),
             task => task.replace('-', "_"),
         };

@@ -239,6 +239,12 @@ pub const LONG: Tier = Tier {
             &[Check("helm")],
         ).covering(&[paths::CONTAINERS]),
         step(
+            "kubelets",
+            "clients leave a lost machine of a real Kubernetes",
+            &[Need::Namespaces, Need::Kubernetes, Need::Containerd, Need::Haproxy],
+            &[Check("kubelets")],
+        ).covering(&[paths::CONTAINERS]),
+        step(
             "object-store",
             "backups in S3, with broken uploads",
             &[Need::SeaweedFs],

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::stateful_set::{bearer, find_api};
+use super::stateful_set::{TIMEOUT, bearer, find_api};
 use crate::operation::Failure;
 
 /// The chart sets these to the name and the UID of the pod.
@@ -42,7 +42,7 @@ impl Events {
             return Ok(());
         }
         self.sent = Some((message.clone(), Instant::now()));
-        let (server, namespace, agent) = find_api()?;
+        let (server, namespace, agent) = find_api(TIMEOUT)?;
         let now = jiff::Timestamp::from_millisecond(crate::backup::now().0).unwrap_or_default();
         let now = format!("{now:.0}");
         let event = json!({

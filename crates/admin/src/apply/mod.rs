@@ -3,6 +3,7 @@
 
 mod declaration;
 mod events;
+mod pod_watch;
 mod rollout;
 mod stateful_set;
 
@@ -14,6 +15,7 @@ use larder_cluster::layout::Address;
 
 pub use self::declaration::Declaration;
 pub use self::events::Events;
+pub use self::pod_watch::PodWatch;
 use self::rollout::Rollout;
 use self::stateful_set::StatefulSet;
 use crate::backup::Place;

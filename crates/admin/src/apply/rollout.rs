@@ -3,6 +3,7 @@
 
 use serde_json::Value;
 
+use super::pod_watch;
 use super::stateful_set::StatefulSet;
 use crate::operation::{Failure, Operator, Session, protection, unrest};
 use crate::survey::Survey;
@@ -18,7 +19,7 @@ enum State {
     Unready,
     /// It waits for a machine or an image, or keeps crashing.
     Stopped,
-    /// It is being deleted, or does not exist yet.
+    /// It is being deleted, does not exist yet, or is ready but not behind the Service.
     Absent,
 }
 
@@ -62,6 +63,7 @@ impl Rollout {
                 .map(|(name, value)| format!("{name}%3D{}", text(value, "")))
                 .collect();
             let list = set.pods(&terms.join(","))?;
+            let needs_label = text(&object, pod_watch::WATCHED_PATH) == "true";
             for index in 0..count {
                 let name = format!("{}-{index}", set.name);
                 let pod = find(&list, "/items", "/metadata/name", &name);
@@ -69,7 +71,7 @@ impl Rollout {
                 pods.push(Pod {
                     name,
                     uid: text(pod, "/metadata/uid").to_owned(),
-                    state: state_of(pod),
+                    state: state_of(pod, needs_label),
                     is_outdated: index < declared as u64
                         && revision != text(&object, "/status/updateRevision"),
                     shrinks: !pod.is_null()
@@ -151,12 +153,14 @@ fn broken(pods: &[Pod]) -> impl Iterator<Item = &Pod> {
     })
 }
 
-fn state_of(pod: &Value) -> State {
+fn state_of(pod: &Value, needs_label: bool) -> State {
     let server = find(pod, "/status/containerStatuses", "/name", SERVER);
     if pod.is_null() || !text(pod, "/metadata/deletionTimestamp").is_empty() {
         State::Absent
     } else if text(find(pod, "/status/conditions", "/type", "Ready"), "/status") == "True" {
-        State::Ready
+        // Without a working watch, restarts would empty the Service pod by pod.
+        let is_served = !needs_label || text(pod, pod_watch::LABEL_PATH) == "true";
+        if is_served { State::Ready } else { State::Absent }
     } else if text(pod, "/status/phase") == "Pending" || server.pointer("/state/waiting").is_some()
     {
         State::Stopped
@@ -187,7 +191,7 @@ fn quantity(text: &str) -> Option<u64> {
     number.checked_mul(u64::pow(if unit.ends_with('i') { 1024 } else { 1000 }, power))
 }
 
-fn text<'a>(object: &'a Value, path: &str) -> &'a str {
+pub(super) fn text<'a>(object: &'a Value, path: &str) -> &'a str {
     object.pointer(path).and_then(Value::as_str).unwrap_or_default()
 }
 

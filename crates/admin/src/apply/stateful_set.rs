@@ -13,7 +13,7 @@ use crate::operation::{Failure, Remedy};
 
 /// Where Kubernetes mounts the files of a pod's service account.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 const SCALING: &str = "get and patch statefulsets/scale";
 const POD_ADVICE: &str =
     "Run the command in a pod with a service account token, or take statefulSet out of the file.";
@@ -30,7 +30,7 @@ pub(super) struct StatefulSet {
 impl StatefulSet {
     /// Sends nothing yet.
     pub fn of(name: &str) -> Result<StatefulSet, Failure> {
-        let (server, namespace, agent) = find_api()?;
+        let (server, namespace, agent) = find_api(TIMEOUT)?;
         let url =
             format!("https://{server}/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}");
         let pods_url = format!("https://{server}/api/v1/namespaces/{namespace}/pods");
@@ -100,35 +100,43 @@ impl StatefulSet {
         response: Result<Response<Body>, ureq::Error>,
         right: &str,
     ) -> Result<Value, Failure> {
-        let unreachable = |error: ureq::Error| Failure {
-            problem: format!("The API server of Kubernetes is unreachable: {error}."),
-            remedy: Remedy::Reach("Check that network policies let this pod reach it.".to_owned()),
-        };
-        let mut response = response.map_err(unreachable)?;
-        let text = response.body_mut().read_to_string().map_err(unreachable)?;
-        let (status, body) =
-            (response.status(), serde_json::from_str::<Value>(&text).unwrap_or_default());
-        if status.is_success() && body.is_object() {
-            return Ok(body);
-        }
-        let message = body
-            .get("message")
-            .and_then(Value::as_str)
-            .unwrap_or("the reply is no object")
-            .trim_end_matches('.');
-        let problem =
-            format!("Kubernetes answered {status} for the StatefulSet {}: {message}.", self.name);
-        Err(match status {
-            StatusCode::CONFLICT | StatusCode::TOO_MANY_REQUESTS => Failure::passing(problem),
-            _ => Failure::new(problem).advise(format!(
-                "Check that it exists, and that this pod's service account may {right}."
-            )),
-        })
+        object_in(response, &format!("the StatefulSet {}", self.name), right)
     }
 }
 
+/// The object in a reply about `subject`. A refusal names `right` as the one to check.
+pub(super) fn object_in(
+    response: Result<Response<Body>, ureq::Error>,
+    subject: &str,
+    right: &str,
+) -> Result<Value, Failure> {
+    let unreachable = |error: ureq::Error| Failure {
+        problem: format!("The API server of Kubernetes is unreachable: {error}."),
+        remedy: Remedy::Reach("Check that network policies let this pod reach it.".to_owned()),
+    };
+    let mut response = response.map_err(unreachable)?;
+    let text = response.body_mut().read_to_string().map_err(unreachable)?;
+    let (status, body) =
+        (response.status(), serde_json::from_str::<Value>(&text).unwrap_or_default());
+    if status.is_success() && body.is_object() {
+        return Ok(body);
+    }
+    let message = body
+        .get("message")
+        .and_then(Value::as_str)
+        .unwrap_or("the reply is no object")
+        .trim_end_matches('.');
+    let problem = format!("Kubernetes answered {status} for {subject}: {message}.");
+    Err(match status {
+        StatusCode::CONFLICT | StatusCode::TOO_MANY_REQUESTS => Failure::passing(problem),
+        _ => Failure::new(problem).advise(format!(
+            "Check that it exists, and that this pod's service account may {right}."
+        )),
+    })
+}
+
 /// The API server, this pod's namespace, and a client that trusts the server.
-pub(super) fn find_api() -> Result<(Address, String, Agent), Failure> {
+pub(super) fn find_api(timeout: Duration) -> Result<(Address, String, Agent), Failure> {
     let host = std::env::var("KUBERNETES_SERVICE_HOST").ok();
     let port = std::env::var("KUBERNETES_SERVICE_PORT").ok().and_then(|it| it.parse().ok());
     let Some((host, port)) = host.zip(port) else {
@@ -136,7 +144,7 @@ pub(super) fn find_api() -> Result<(Address, String, Agent), Failure> {
             .advise(POD_ADVICE));
     };
     let (server, namespace) = (Address::new(host, port), read("namespace")?);
-    let agent = larder_s3::direct_agent(&Path::new(ACCOUNT).join("ca.crt"), TIMEOUT)
+    let agent = larder_s3::direct_agent(&Path::new(ACCOUNT).join("ca.crt"), timeout)
         .map_err(|reason| Failure::new(reason).advise(POD_ADVICE))?;
     Ok((server, namespace, agent))
 }

@@ -140,15 +140,7 @@ impl Arguments {
             self.declaration()
                 .map_err(|it| console::explain(&it, "The cluster was not changed."))?;
         }
-        // The first process of a container ignores signals without a handler. Every step is safe to interrupt.
-        for signal in [SIGINT, SIGTERM] {
-            signal_hook::flag::register_conditional_shutdown(
-                signal,
-                0,
-                Arc::new(AtomicBool::new(true)),
-            )
-            .map_err(|error| format!("Can't handle signals: {error}"))?;
-        }
+        exit_on_signals()?;
         let (mut applier, mut listener) = (Applier::new(true), None);
         let (mut reported, mut pause) = (String::new(), PAUSE);
         let (mut applied, mut events) = (None, Events::of_own_pod());
@@ -215,6 +207,19 @@ impl Arguments {
         let outcome = applier.run(&mut session, declaration, &start)?;
         Ok((outcome, console::summary(session.layout())))
     }
+}
+
+/// The first process of a container ignores signals without a handler. Every step is safe to interrupt.
+pub(super) fn exit_on_signals() -> Result<(), String> {
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register_conditional_shutdown(
+            signal,
+            0,
+            Arc::new(AtomicBool::new(true)),
+        )
+        .map_err(|error| format!("Can't handle signals: {error}"))?;
+    }
+    Ok(())
 }
 
 fn pool(access: Access, login: &Login) -> Result<Pool, String> {

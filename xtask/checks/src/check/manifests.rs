@@ -30,6 +30,12 @@ pub fn run_chart(subject: &Subject) -> Result<()> {
     foreign::run(script("chart.py", subject)?.args(foreign::kubernetes()?))
 }
 
+/// Runs the chart on two real kubelets, and loses one of them.
+pub fn run_kubelets(subject: &Subject) -> Result<()> {
+    let [tools, _] = foreign::kubernetes()?;
+    foreign::run(script("lost_machine.py", subject)?.arg(tools))
+}
+
 fn script(name: &str, subject: &Subject) -> Result<Command> {
     let python = foreign::python(foreign::MANIFESTS)?;
     let mut command = Command::new("unshare");
