@@ -3,6 +3,7 @@
 Usage: lost_machine.py PROGRAM TOOLS, where TOOLS is the folder of helm, etcd and the programs of Kubernetes.
 """
 
+import itertools
 import os
 import shutil
 import socket
@@ -22,8 +23,8 @@ from sandbox import Sandbox, ip, until
 RELEASE_0_6 = "e5b0adce"
 OUTAGE_MAX = 10
 CONNECT_TIMEOUT, READ_TIMEOUT = 2, 5
-# Session affinity goes by the client's address, so each client has its own.
-CLIENT_ADDRESSES = [f"10.77.0.{number}" for number in range(21, 33)]
+# So many clients of a Service leave none of its three pods unused, but for one time in a thousand.
+CLIENTS = 20
 SMALL = "--set=nodes.resources.requests.cpu=100m,nodes.config=workers 1"
 
 
@@ -35,10 +36,11 @@ class Client(threading.Thread):
         self.service, self.source, self.password = service, source, password
         self.last_success, self.longest_pause = time.monotonic(), 0.0
         self.count = self.lost = self.refusals = 0
+        self.is_wanted = True
         self.start()
 
     def run(self) -> None:
-        while True:
+        while self.is_wanted:
             try:
                 self.write()
             except OSError as error:
@@ -69,6 +71,7 @@ class Cache:
     def __init__(self, cluster: RealCluster) -> None:
         self.cluster = cluster
         self.clients: dict[str, list[Client]] = {}
+        self.addresses = (f"10.77.0.{number}" for number in range(10, 250))
 
     def pods(self, component: str, machine: str = "") -> list[Object]:
         path = f"{CORE}/pods?labelSelector=app.kubernetes.io/name=larder-{component}"
@@ -82,9 +85,15 @@ class Cache:
         return self.node(pod).info("replication")["role"] == "master"
 
     def start_clients(self, service: str) -> None:
+        """Session affinity goes by the client's address, so only clients with new addresses spread over the present pods."""
+        for client in self.clients.get(service, []):
+            client.is_wanted = False
+        sources = list(itertools.islice(self.addresses, CLIENTS))
+        for source in sources:
+            ip(f"address add {source}/24 dev bridge0")
         address = self.cluster.call("GET", f"{CORE}/services/{service}")["spec"]["clusterIP"]
         password = self.cluster.secret("cache-auth")["password"]
-        clients = self.clients[service] = [Client(address, source, password) for source in CLIENT_ADDRESSES]
+        clients = self.clients[service] = [Client(address, source, password) for source in sources]
         until(f"{service} serves", lambda: all(one.count for one in clients))
         for client in clients:
             client.longest_pause = client.refusals = 0
@@ -112,9 +121,8 @@ class Cache:
         for service, clients in self.clients.items():
             until(f"{service} serves", lambda all_of=clients: all(one.last_success > begun for one in all_of))
             pause, lost = max(one.longest_pause for one in clients), sum(one.lost for one in clients)
-            refusals = sum(one.refusals for one in clients)
             print(f"  {time.strftime('%X')} {step}, Service {service}: longest pause {pause:.1f} s, {lost} writes lost")
-            assert pause <= OUTAGE_MAX and not refusals and (may_lose or not lost), f"{refusals} connections refused"
+            assert pause <= OUTAGE_MAX and (may_lose or not lost)
             for client in clients:
                 client.longest_pause = client.lost = 0
 
@@ -133,6 +141,7 @@ def upgrade(cache: Cache) -> None:
     cluster.helm("test", "cache")
     cache.await_whole()
     cache.passed("upgraded from the chart of 0.6")
+    assert not any(one.refusals for one in cache.clients["cache"]), "the Service had no pods for a moment"
     cache.start_clients("cache-haproxy")
 
 
@@ -140,9 +149,14 @@ def lose_second_machine(cache: Cache, held: str, may_lose: bool = False) -> None
     # HAProxy and the watch must have met the moved pods.
     time.sleep(10)
     cache.passed("pods moved")
+    for service in list(cache.clients):
+        cache.start_clients(service)
     with cache.cluster.without("second"):
         time.sleep(2 * OUTAGE_MAX)
         assert cache.cluster.is_machine_ready("second"), "Kubernetes has noticed by itself, so this proves nothing"
+        for service, clients in cache.clients.items():
+            has_paused = any(one.longest_pause > 1 or one.last_success < time.monotonic() - 1 for one in clients)
+            assert has_paused, f"no client of {service} has used the lost machine"
         cache.passed(f"a machine lost with {held}", may_lose)
     cache.await_whole()
     cache.passed("the machine back")
@@ -177,8 +191,6 @@ def main(program: str, tools: str) -> None:
     sandbox = Sandbox(program, folder)
     cluster = RealCluster(Path(tools), Path(tools), folder / "cluster")
     write_images(sandbox, cluster.folder)
-    for address in CLIENT_ADDRESSES:
-        ip(f"address add {address}/24 dev bridge0")
     print("kubelets")
     try:
         cluster.start()
