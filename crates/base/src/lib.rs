@@ -6,6 +6,7 @@
 
 pub mod address;
 pub mod bytes;
+pub mod databases;
 pub mod geo;
 pub mod glob;
 pub mod hash;
@@ -20,6 +21,7 @@ mod slot_table;
 pub mod sort;
 pub mod time;
 
+pub use databases::DatabaseSet;
 pub use hash::KeyHasher;
 pub use rng::Rng;
 pub use slot::Slot;

@@ -18,6 +18,9 @@ impl Slot {
         if (n as usize) < Self::COUNT { Some(Self(n)) } else { None }
     }
 
+    /// The routing slot of all keys in unsharded databases. Its owner is the home shard.
+    pub const HOME: Slot = Slot(0);
+
     /// The slot of `key`: that of its hash tag if it has one.
     #[must_use]
     pub fn of_key(key: &[u8]) -> Self {

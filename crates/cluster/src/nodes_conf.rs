@@ -23,10 +23,13 @@
 //! | `votesWhileLoading 1` | all members know that a loading replica is no copy |
 //! | `leftCluster 1` | this node was reset, and does not join its seeds |
 //! | `removedNodes ID,ID...` | nodes that an operator has removed |
+//!
+//! While a database is unsharded, a last line `unsharded DB,DB...` follows. It is no variable, because other servers and earlier
+//! releases must refuse the file: they would delete such keys with their slots.
 
 use std::fmt::Write as _;
 
-use larder_base::{Slot, number};
+use larder_base::{DatabaseSet, Slot, number};
 use thiserror::Error;
 
 use crate::SlotSet;
@@ -54,6 +57,8 @@ pub struct NodesConf {
     pub complete_imports: Vec<NodeId>,
     /// Slots that have left the shard, and whose keys are to be deleted.
     pub departed: SlotSet,
+    /// The unsharded databases.
+    pub unsharded: DatabaseSet,
     /// On a replica: the replication ID under which it was last in sync with its primary; all zeros before the first sync.
     pub synced_history: Option<ReplicationId>,
     /// The state of keepers and no-loss mode, if they were ever on.
@@ -178,6 +183,11 @@ impl NodesConf {
         let mut parse_line = |line: &str| {
             if let Some(vars) = line.strip_prefix("vars ") {
                 return conf.parse_vars(vars);
+            }
+            if let Some(list) = line.strip_prefix("unsharded ") {
+                conf.unsharded =
+                    DatabaseSet::parse(list.trim()).ok_or("a bad list of databases")?;
+                return Ok(());
             }
             let node = parse_node(line)?;
             if !is_host(&node.host) {
@@ -320,6 +330,9 @@ impl NodesConf {
                 if mode == Mode::NoLoss { " rescuedMode no-loss" } else { " rescuedMode keepers" };
         }
         text.push('\n');
+        if !self.unsharded.is_empty() {
+            let _ = writeln!(text, "unsharded {}", self.unsharded);
+        }
         text
     }
 

@@ -85,7 +85,11 @@ pub const COMMANDS: &[Command] = &[
         summary: "Lists all keys whose names match a pattern.",
         usage: "pattern",
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
-        ..Command::data(Group::Generic, keys, Rules::on_shards(Merge::Elements).and(Special::Walks))
+        ..Command::data(
+            Group::Generic,
+            keys,
+            Rules::on_database(Merge::Elements).and(Special::Walks),
+        )
     },
     Command {
         name: "move",
@@ -114,7 +118,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(Cost::ARGUMENTS),
         summary: "Returns the name of one key, chosen at random.",
         tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
-        ..Command::data(Group::Generic, randomkey, Rules::on_shards(Merge::AnyValue))
+        ..Command::data(Group::Generic, randomkey, Rules::on_database(Merge::AnyValue))
     },
     Command {
         name: "rename",

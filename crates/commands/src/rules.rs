@@ -83,6 +83,12 @@ impl Rules {
         Rules::at(Route::All { merge, replicas: false })
     }
 
+    /// It has no keys, and runs on all primaries that hold a part of the selected database.
+    #[must_use]
+    pub const fn on_database(merge: Merge) -> Rules {
+        Rules::on_shards(merge).and(Special::WholeDatabase)
+    }
+
     /// A data command that writes its keys, on their owner.
     pub const fn write(shared: Shared) -> Rules {
         Rules { shared, ..Rules::READ }
@@ -542,4 +548,6 @@ pub enum Special {
     OnSentinelPort,
     /// The subcommand that lists the others.
     Help,
+    /// Reads or changes the whole selected database and nothing else, so in an unsharded one only the home shard gets it.
+    WholeDatabase,
 }

@@ -6,6 +6,7 @@ use std::cmp::Ordering;
 
 use larder_base::slot::hash_tag;
 use larder_base::{Slot, number};
+use larder_store::view::OtherSlots;
 use larder_store::{Deadline, End, EventClass, Hash, Kind, List, Set, SortedSet, Text, Typed};
 
 use crate::args::Args;
@@ -137,7 +138,7 @@ impl Options<'_> {
     }
 
     /// Refuses patterns that may lead out of the slot of `key`: in a cluster those keys would be taken for missing.
-    fn check_slots(&self, key: &[u8]) -> Result<(), CommandError> {
+    fn check_slots(&self, key: &[u8], other_slots: OtherSlots) -> Result<(), CommandError> {
         let leaves = |pattern: &&[u8]| {
             let star = pattern.iter().position(|byte| *byte == b'*');
             let Some(fixed) = star.and_then(|star| pattern.get(..star)) else { return false };
@@ -148,9 +149,13 @@ impl Options<'_> {
             () if self.get.iter().any(leaves) => "GET",
             () => return Ok(()),
         };
-        Err(CommandError::new(format!(
+        let text = format!(
             "ERR {option} option of SORT denied in Cluster mode when keys formed by the pattern may be in different slots."
-        )))
+        );
+        Err(CommandError::new(match other_slots {
+            OtherSlots::RefusedWithCure => format!("{text} {}", larder_base::databases::CURE),
+            OtherSlots::Refused | OtherSlots::Allowed => text,
+        }))
     }
 
     /// Whether a pattern leads to fields of hashes.
@@ -291,8 +296,9 @@ fn sort_by(
     args: Args<'_>,
     mut options: Options<'_>,
 ) -> Result<Outcome, CommandError> {
-    if ctx.settings.in_cluster && !ctx.keys.takes_any_keys && !ctx.keys.repeats() {
-        options.check_slots(args.at(1))?;
+    let other_slots = ctx.keys.other_slots;
+    if ctx.settings.in_cluster && other_slots != OtherSlots::Allowed && !ctx.keys.repeats() {
+        options.check_slots(args.at(1), other_slots)?;
     }
     let kind = ctx.keys.read_kind(args.at(1));
     // A set has no order of its own, and what is stored or told to a script should not depend on chance.

@@ -81,7 +81,7 @@ impl Engine {
         // Keys that move with their slot are neither created nor deleted, as clients see them.
         if !flags.wants(class)
             || self.pubsub.read().is_empty()
-            || self.keyspace.is_hidden(Slot::of_key(key).get())
+            || self.keyspace.is_hidden(db, Slot::of_key(key).get())
         {
             return;
         }

@@ -52,6 +52,10 @@ pub enum Restriction {
     /// A write of the primary failed after later ones were applied. The data is no state that the primary ever had, so it is
     /// neither served nor saved.
     Inconsistent,
+    /// Some database is unsharded, so a request may try to join both kinds.
+    Unsharded,
+    /// Some database takes no writes, because it is about to change its kind.
+    ClosedDatabase,
 }
 
 impl Restriction {

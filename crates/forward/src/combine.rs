@@ -164,7 +164,7 @@ mod tests {
             .find(|row| row.rules.forwarding == Forwarding::Combine(algebra));
         Combine::begin(
             algebra,
-            &Request::new(row.unwrap(), Args::new(&words)),
+            &Request::new(row.unwrap(), Args::new(&words), false),
             Version::Resp2,
             None,
         )

@@ -8,6 +8,7 @@
 
 use std::fmt;
 
+use larder_base::Slot;
 use larder_base::limits::MIB;
 use larder_cluster::{NodeId, SlotSet};
 use larder_protocol::Reply;
@@ -133,6 +134,8 @@ pub(crate) enum Next {
 pub struct Gather {
     command: &'static [u8],
     needs: Needs,
+    /// The home shard answers for all slots.
+    is_unsharded: bool,
     /// The last round has covered further slots.
     has_advanced: bool,
     /// The deadline is the query's own, and not that of `forward-timeout`.
@@ -176,11 +179,12 @@ impl Gather {
         command: &'static [u8],
         needs: Needs,
         words: Vec<Vec<u8>>,
-        topology: &Topology,
+        (topology, is_unsharded): (&Topology, bool),
     ) -> (Gather, Vec<Part>) {
         let mut gather = Gather {
             command,
             needs,
+            is_unsharded,
             has_advanced: false,
             has_own_timeout: false,
             words,
@@ -265,8 +269,11 @@ impl Gather {
 
     fn next_round(&mut self, remainder: Remainder, topology: &Topology) -> Vec<Part> {
         let Remainder { mut questions, missing, is_repeated } = remainder;
-        let shares = topology.slots_by_owner.values().map(|owned| owned.intersection(&missing));
-        questions.extend(shares.filter(|slots| !slots.is_empty()).map(Question::Owned));
+        let shares: Vec<SlotSet> = match self.is_unsharded {
+            true => vec![missing],
+            false => topology.slots_by_owner.values().map(|it| it.intersection(&missing)).collect(),
+        };
+        questions.extend(shares.into_iter().filter(|slots| !slots.is_empty()).map(Question::Owned));
         let mut parts = Vec::new();
         // The routing table of this node may be behind, so the two ends of a migration are addressed by name.
         let part_for =
@@ -296,7 +303,8 @@ impl Gather {
         let bitmap = slots.to_bitmap();
         let mut words = vec![self.command, step.word(), &bitmap];
         words.extend(self.words.iter().map(Vec::as_slice));
-        Part { needs: self.needs, ..Part::of_words(Target::Slot(first), &words) }
+        let slot = if self.is_unsharded { Slot::HOME } else { first };
+        Part { needs: self.needs, ..Part::of_words(Target::Slot(slot), &words) }
     }
 }
 
@@ -421,7 +429,7 @@ mod tests {
             };
             (0..10).for_each(|_| model.change());
             let (mut gather, mut parts) =
-                Gather::begin(b"PART", Needs::Search, Vec::new(), &topology);
+                Gather::begin(b"PART", Needs::Search, Vec::new(), (&topology, false));
             let mut keys = loop {
                 let mut ask = |part| {
                     model.change();

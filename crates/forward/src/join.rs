@@ -27,8 +27,8 @@ pub const NO_LISTENER: &str = "ERR The client ID you want redirect to does not e
 
 /// The keys of an atomic request are in several slots.
 pub const CROSS_SLOT: CommandError = CommandError::text(
-    "CROSSSLOT Keys in request don't hash to the same slot. Give keys that are used together the same hash tag, \
-     as in {user:1}:name and {user:1}:cart",
+    "CROSSSLOT Keys in request don't hash to the same slot. Use an unsharded database ('larder cluster database unshard'), \
+     or give keys that are used together the same hash tag, as in {user:1}:name and {user:1}:cart",
 );
 
 /// The parts of a request, and how their replies are joined.
@@ -69,9 +69,9 @@ impl Plan {
         needs: Needs,
         words: Vec<Vec<u8>>,
         ending: Ending,
-        topology: &Topology,
+        (topology, is_unsharded): (&Topology, bool),
     ) -> Plan {
-        let (gather, parts) = Gather::begin(command, needs, words, topology);
+        let (gather, parts) = Gather::begin(command, needs, words, (topology, is_unsharded));
         Plan::alone(parts, Join::Gather(Box::new((gather, ending))))
     }
 
@@ -171,7 +171,7 @@ impl Splitter {
             return Err(CROSS_SLOT);
         };
         let words: Vec<&[u8]> = values.iter().filter_map(Value::as_bytes).collect();
-        self.plan(&Request::new(self.row, Args::new(&words)))
+        self.plan(&Request::new(self.row, Args::new(&words), false))
     }
 }
 
@@ -202,6 +202,8 @@ pub enum Join {
     Transaction(Vec<SplitCommand>),
     /// The reply to SCAN, which began in this slot.
     Scan(Slot),
+    /// The same in an unsharded database, where one node has all slots.
+    HomeScan,
     /// One step of a RENAME across slots.
     Rename(Box<Rename>),
     /// The operands of SINTER or a related command.
@@ -306,6 +308,10 @@ impl Join {
             Join::Transaction(commands) => of_transaction(&commands, replies),
             Join::Scan(slot) => match node.filter(|_| !is_error(first)) {
                 Some(node) => scan::reply(first, slot, node, topology).unwrap_or_else(unexpected),
+                None => first.to_vec(),
+            },
+            Join::HomeScan => match node.filter(|_| !is_error(first)) {
+                Some(node) => scan::home_reply(first, node).unwrap_or_else(unexpected),
                 None => first.to_vec(),
             },
             Join::Info { own, counts_own, version } => {

@@ -1,6 +1,7 @@
 //! Turns a request that the entry node does not serve into parts for other nodes.
 
 use larder_base::Slot;
+use larder_base::databases::CURE;
 use larder_commands::{CommandError, Flags};
 use larder_protocol::Version;
 use smallvec::smallvec;
@@ -16,6 +17,11 @@ use crate::{rename, scan};
 pub(crate) fn cross_slot_without(option: &str) -> CommandError {
     let text = String::from_utf8_lossy(CROSS_SLOT.as_bytes()).into_owned();
     CommandError::new(format!("{text}, or set '{option} yes', which gives up atomicity"))
+}
+
+/// Whether an error of the planner says that the request needs a single shard.
+pub fn needs_one_shard(error: &CommandError) -> bool {
+    memchr::memmem::find(error.as_bytes(), CURE.as_bytes()).is_some()
 }
 
 pub(crate) const NO_SHARD: CommandError = CommandError::text("CLUSTERDOWN Hash slot not served");
@@ -52,6 +58,8 @@ pub struct Planner<'a> {
     pub version: Version,
     /// The client's user may not do everything.
     pub is_limited: bool,
+    /// The selected database is unsharded.
+    pub is_unsharded: bool,
     /// CLIENT CACHING for this request.
     pub caching: Option<bool>,
     /// A random number.
@@ -66,6 +74,9 @@ impl Planner<'_> {
     pub fn request(&self, request: &Request<'_>) -> Result<Plan, CommandError> {
         let mut plan = match request.route() {
             Route::Owner | Route::Split(_) => self.of_keys(request)?,
+            Route::Primary | Route::All { .. } if request.is_for_home() => {
+                Plan::alone([whole(Slot::HOME, request)], Join::Only)
+            }
             Route::All { merge, replicas } => self.of_all(request, merge, replicas)?,
             Route::Nodes(merge) => {
                 let ask = |node: &_| Part::for_node(*node, request.args.all(), Absence::Ignored);
@@ -74,14 +85,18 @@ impl Planner<'_> {
             Route::Scan => {
                 let (part, slot) =
                     scan::part(request).ok_or(CommandError::text("ERR invalid cursor"))?;
-                Plan::alone([part], Join::Scan(slot))
+                let (slot, join) = match self.is_unsharded {
+                    true => (Slot::HOME, Join::HomeScan),
+                    false => (slot, Join::Scan(slot)),
+                };
+                Plan::alone([Part { target: Target::Slot(slot), ..part }], join)
             }
             // The server plans a search itself, because only it can read one.
             Route::Entry | Route::Primary | Route::EverySlot => {
                 Plan::alone([whole(self.topology.home.ok_or(NO_SHARD)?, request)], Join::Only)
             }
         };
-        if self.topology.is_one_shard
+        if (self.topology.is_one_shard || request.is_for_home())
             && (request.is_pipelined() || request.is_pipelined_in_one_shard())
             && let [only] = plan.parts.as_mut_slice()
         {

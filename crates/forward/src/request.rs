@@ -14,22 +14,37 @@ pub struct Request<'a> {
     pub row: &'static Command,
     /// All words, the command's name first.
     pub args: Args<'a>,
-    /// The position of each key among the words, and its slot.
+    /// The position of each key among the words, and its routing slot.
     pub keys: SmallVec<[(usize, Slot); 2]>,
+    /// The selected database is unsharded.
+    is_unsharded: bool,
 }
 
 impl<'a> Request<'a> {
-    /// Finds the row and the keys of a request for `command`.
-    pub fn new(command: &'static Command, args: Args<'a>) -> Request<'a> {
+    /// Finds the row and the keys of a request for `command`, in a database of this kind.
+    pub fn new(command: &'static Command, args: Args<'a>, is_unsharded: bool) -> Request<'a> {
         let mut keys = SmallVec::new();
         let mut add = |at: usize| keys.push((at, Slot::of_key(args.at(at))));
         if command.flags.has(Flags::PUBSUB.or(Flags::MAY_REPLICATE)) {
-            // A message to a shard channel is routed like a key.
+            // A message to a shard channel is routed like a key. Channels belong to no database.
             command.keys.iter().for_each(|spec| spec.positions(args, &mut add));
+        } else if is_unsharded {
+            command.key_positions(args, |at| keys.push((at, Slot::HOME)));
         } else {
             command.key_positions(args, add);
         }
-        Request { row: command.row(args), args, keys }
+        Request { row: command.row(args), args, keys, is_unsharded }
+    }
+
+    /// Whether the home shard alone runs it, because it concerns only an unsharded database.
+    pub fn is_for_home(&self) -> bool {
+        self.is_unsharded
+            && match self.route() {
+                Route::Owner | Route::Split(_) => self.slots().all(|slot| slot == Slot::HOME),
+                Route::Primary | Route::Scan | Route::EverySlot => true,
+                Route::All { .. } => self.row.rules.has(Special::WholeDatabase),
+                Route::Entry | Route::Nodes(_) => false,
+            }
     }
 
     /// Where the request runs.

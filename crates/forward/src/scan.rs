@@ -68,7 +68,16 @@ pub(crate) fn reply(
     let Some(end) = topology.end_of_run(slot, node) else {
         return Some(encoded(1 << TAG_SHIFT | u64::from(slot.get()), &[]));
     };
-    let (next, keys) = cut_off(reply, &|_| end)?;
+    tagged(reply, node, &|_| end)
+}
+
+/// The same in an unsharded database.
+pub(crate) fn home_reply(reply: &[u8], node: NodeId) -> Option<Vec<u8>> {
+    tagged(reply, node, &|reached| reached)
+}
+
+fn tagged(reply: &[u8], node: NodeId, end: &dyn Fn(Slot) -> Slot) -> Option<Vec<u8>> {
+    let (next, keys) = cut_off(reply, end)?;
     match next {
         ..=SLOT_MASK => Some(encoded(next, &keys)),
         _ => (next >> TAG_SHIFT == 0).then(|| encoded(tag_of(node) << TAG_SHIFT | next, &keys)),

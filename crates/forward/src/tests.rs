@@ -67,10 +67,11 @@ fn plan_of(line: &str, topology: &Topology) -> Plan {
         scripts: &Ports,
         version: Version::Resp2,
         is_limited: false,
+        is_unsharded: false,
         caching: None,
         random: 0,
     };
-    planner.request(&Request::new(command, Args::new(&words))).unwrap()
+    planner.request(&Request::new(command, Args::new(&words), false)).unwrap()
 }
 
 fn ready_link(at: usize) -> Link {

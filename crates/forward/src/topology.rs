@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use larder_base::Slot;
 use larder_cluster::routing::{Role, RoutingTable};
 use larder_cluster::{NodeId, SlotSet};
-use larder_commands::rules::Route;
+use larder_commands::rules::{Route, Special};
+use larder_commands::{Command, Flags};
 
 /// The shards of a cluster, as one node sees them.
 #[derive(Clone, Debug, Default)]
@@ -75,6 +76,14 @@ pub fn needs_several_nodes(route: Route, table: &RoutingTable) -> bool {
         Route::Nodes(_) => table.nodes.len() > 1 && !is_one_shard(table),
         Route::Entry | Route::Primary | Route::Owner | Route::Split(_) => false,
     }
+}
+
+/// Whether a script or transaction of an unsharded database may run this command on the home shard alone. It may not if that
+/// would leave a change such as FLUSHALL half done.
+pub fn may_stay_home(row: &Command) -> bool {
+    !matches!(row.rules.route, Route::All { .. })
+        || row.rules.has(Special::WholeDatabase)
+        || !row.flags.has(Flags::WRITE)
 }
 
 /// Whether one shard owns all slots, and none of them is migrating. Any keys may then be used together.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use larder_base::Slot;
+use larder_base::databases::CURE;
 use larder_commands::rules::{Forwarding, Special};
 use larder_commands::{CommandError, Flags, Group};
 
@@ -11,6 +12,7 @@ use crate::part::{Part, Target, Watched};
 use crate::plan::{CROSS_SLOT, NO_SHARD, Planner, cross_slot_without, with_source};
 use crate::request::{Request, Route};
 use crate::split::Split;
+use crate::topology::may_stay_home;
 
 /// The keys that a client watches.
 #[derive(Clone, Copy, Debug)]
@@ -49,10 +51,12 @@ impl Planner<'_> {
     ) -> Result<Option<Plan>, CommandError> {
         requests.iter().try_for_each(|request| self.check(request))?;
         let mut slots = requests.iter().flat_map(Request::slots).chain(watch.slots.iter().copied());
-        let home = only_publishes(requests).then(crate::plan::message_slot).or(self.topology.home);
+        let home = only_publishes(requests).then(crate::plan::message_slot);
+        let home = home.or(self.is_unsharded.then_some(Slot::HOME)).or(self.topology.home);
         let slot = slots.next().or(home).ok_or(NO_SHARD)?;
-        let is_one_shard = self.topology.is_one_shard;
         let has_several_slots = slots.any(|other| other != slot);
+        let is_one_shard = self.topology.is_one_shard
+            || self.is_unsharded && slot == Slot::HOME && !has_several_slots;
         if has_several_slots && !is_one_shard {
             if !watch.slots.is_empty() {
                 return Err(CROSS_SLOT);
@@ -84,7 +88,7 @@ impl Planner<'_> {
         let is_allowed = match request.route() {
             Route::Owner | Route::Split(_) | Route::Primary => true,
             Route::All { .. } | Route::Scan | Route::EverySlot | Route::Nodes(_) => {
-                self.topology.is_one_shard
+                self.topology.is_one_shard || self.is_unsharded && may_stay_home(request.row)
             }
             // The node that runs the transaction may not hold the cursor.
             Route::Entry if matches!(request.row.rules.forwarding, Forwarding::Search(_)) => false,
@@ -100,9 +104,13 @@ impl Planner<'_> {
             return Ok(());
         }
         let name = String::from_utf8_lossy(request.args.at(0)).to_ascii_uppercase();
+        let cure = match request.route() != Route::Entry && may_stay_home(request.row) {
+            true => format!("{CURE}, or send"),
+            false => "Send".to_owned(),
+        };
         Err(CommandError::new(format!(
             "EXECABORT Transaction discarded because of: {name} cannot be part of a forwarded transaction. \
-             Send it outside MULTI"
+             {cure} it outside MULTI"
         )))
     }
 

@@ -3,6 +3,7 @@
 
 pub mod admission;
 pub mod audit;
+pub mod databases;
 pub mod fetching;
 pub mod forwarding;
 pub mod gates;

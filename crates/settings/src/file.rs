@@ -1,15 +1,17 @@
 //! The settings file: a first line with the format's version, the secret, the map, and a SHA-256 of all that.
 //! Version 2 has the notes before the secret. A file without notes keeps version 1, which release 0.2 can read.
+//! Version 3 differs from version 2 only in that release 0.6 refuses it, which would delete the keys of unsharded databases.
 
 use sha2::{Digest, Sha256};
 
 use crate::bytes::{Reader, put_string, read_string};
 use crate::exchange::Secret;
-use crate::map::Map;
+use crate::map::{Kind, Map};
 
 const SIGNATURE: &[u8] = b"LARDER SETTINGS ";
 const VERSION: &[u8] = b"1\n";
 const VERSION_WITH_NOTES: &[u8] = b"2\n";
+const VERSION_WITH_DATABASES: &[u8] = b"3\n";
 
 /// What a node keeps over a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,9 +38,7 @@ pub struct Notes {
 impl Notes {
     fn read(reader: &mut Reader<'_>) -> Option<Notes> {
         let source = str::from_utf8(read_string(reader)?).ok()?.to_owned();
-        let notes =
-            Notes { source, is_missing: reader.flag().ok()?, is_joining: reader.flag().ok()? };
-        (notes != Notes::default()).then_some(notes)
+        Some(Notes { source, is_missing: reader.flag().ok()?, is_joining: reader.flag().ok()? })
     }
 }
 
@@ -57,14 +57,23 @@ pub enum FileError {
 }
 
 impl Stored {
+    /// The oldest version that can hold it.
+    fn version(&self) -> &'static [u8] {
+        if self.map.iter().any(|(key, entry)| key.kind == Kind::DATABASE && entry.value.is_some()) {
+            VERSION_WITH_DATABASES
+        } else if self.notes == Notes::default() {
+            VERSION
+        } else {
+            VERSION_WITH_NOTES
+        }
+    }
+
     /// The content of the file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = SIGNATURE.to_vec();
-        if self.notes == Notes::default() {
-            out.extend(VERSION);
-        } else {
-            out.extend(VERSION_WITH_NOTES);
+        out.extend(self.version());
+        if self.version() != VERSION {
             put_string(&mut out, self.notes.source.as_bytes());
             out.extend([self.notes.is_missing, self.notes.is_joining].map(u8::from));
         }
@@ -88,16 +97,15 @@ impl Stored {
         }
         let read = || {
             let mut reader = Reader(content.strip_prefix(SIGNATURE)?);
-            let notes = match reader.array::<2>().ok()?.as_slice() {
+            let version = reader.array::<2>().ok()?;
+            let notes = match version.as_slice() {
                 VERSION => Notes::default(),
-                VERSION_WITH_NOTES => Notes::read(&mut reader)?,
+                VERSION_WITH_NOTES | VERSION_WITH_DATABASES => Notes::read(&mut reader)?,
                 _ => return None,
             };
-            Some(Stored {
-                secret: Secret::new(read_string(&mut reader)?),
-                map: Map::decode(reader.0)?,
-                notes,
-            })
+            let secret = Secret::new(read_string(&mut reader)?);
+            let stored = Stored { secret, map: Map::decode(reader.0)?, notes };
+            (stored.version() == version).then_some(stored)
         };
         read().ok_or(FileError::Format)
     }

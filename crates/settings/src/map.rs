@@ -32,6 +32,8 @@ impl Kind {
     pub const LIMITS: Kind = Kind(Cow::Borrowed("limits"));
     /// The definition of a search index, with its aliases.
     pub const INDEX: Kind = Kind(Cow::Borrowed("index"));
+    /// The state of a database that is unsharded, or closed to writes. The name is its number.
+    pub const DATABASE: Kind = Kind(Cow::Borrowed("database"));
 
     /// A mark that leaves a user and its limits to each node's files again. It is a kind of its own, because a deletion also
     /// removes the user of the files, and because release 0.2 would switch off a user whose value it cannot read.

@@ -121,6 +121,12 @@ impl View {
             .map(|member| member.name)
     }
 
+    /// The members that are not known to hold exactly this map.
+    pub fn members_without(&self, map: &Map) -> impl Iterator<Item = &Member> {
+        let digest = Summary::of(map).digest;
+        self.others.iter().filter(move |member| member.summary().digest != digest)
+    }
+
     pub(crate) fn other_voters(&self) -> impl Iterator<Item = &Member> {
         self.others.iter().filter(|member| member.is_voter)
     }

@@ -7,18 +7,19 @@
 
 mod counting;
 mod evictable;
+mod placement;
 pub mod subscribers;
 pub mod tags;
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use larder_base::AtomicSlotSet;
 use larder_base::hash::KeyHasher;
 use larder_base::rng::Rng;
 use larder_base::slot::Slot;
 use larder_base::time::Millis;
-use larder_base::{AtomicSlotSet, SlotSet};
 use parking_lot::Mutex;
 
 use self::subscribers::{BulkChange, Subscriber};
@@ -182,6 +183,8 @@ pub struct Keyspace {
     explorer: Mutex<()>,
     /// Held while slots are reserved for a batch, and taken before them.
     pub(crate) batch: Mutex<()>,
+    /// For each database: see [`Keyspace::routing_mask`].
+    routing_masks: [AtomicU16; 256],
     /// Bit per slot: see [`Keyspace::hide`].
     hidden: AtomicSlotSet,
     /// Spares DBSIZE and INFO a search through `hidden` on a server that never imported a slot.
@@ -217,6 +220,7 @@ impl Keyspace {
             expiry_guard: OnceLock::new(),
             explorer: Mutex::default(),
             batch: Mutex::default(),
+            routing_masks: std::array::from_fn(|_| AtomicU16::new(placement::SHARDED)),
             hidden: AtomicSlotSet::default(),
             has_ever_hidden: AtomicBool::new(false),
             snapshots: Snapshots::default(),
@@ -606,48 +610,6 @@ impl Keyspace {
         self.database(db)?.occupied_from(from)
     }
 
-    /// Says which slots hold keys that are not this server's yet: no list, count or random choice of keys shows them,
-    /// and none of them expires by itself or is evicted.
-    pub fn hide(&self, slots: &SlotSet) {
-        if self.hidden_slots() != *slots {
-            self.has_ever_hidden.store(true, Ordering::Relaxed);
-            self.hidden.store(slots);
-            self.raise(BulkChange::Hidden(slots));
-        }
-    }
-
-    pub(crate) fn hidden_slots(&self) -> SlotSet {
-        self.hidden.load()
-    }
-
-    /// Whether the keys of a slot are hidden.
-    pub fn is_hidden(&self, slot: u16) -> bool {
-        self.hidden.contains(slot)
-    }
-
-    /// As [`Keyspace::occupied_from`], without hidden slots.
-    pub fn visible_from(&self, db: DbIndex, from: u16) -> Option<u16> {
-        let mut slot = self.occupied_from(db, from)?;
-        while self.is_hidden(slot) {
-            slot = self.occupied_from(db, slot + 1)?;
-        }
-        Some(slot)
-    }
-
-    /// Number of keys that are shown, and how many of them have a deadline.
-    pub fn visible_len(&self, db: DbIndex) -> (usize, usize) {
-        let (mut keys, mut volatile) = (self.len(db), self.volatile_len(db));
-        if keys == 0 || !self.has_ever_hidden.load(Ordering::Relaxed) {
-            return (keys, volatile);
-        }
-        for slot in self.hidden.iter() {
-            let Some(data) = self.lock(db, slot) else { continue };
-            keys = keys.saturating_sub(data.table.len());
-            volatile = volatile.saturating_sub(usize::try_from(data.volatile).unwrap_or(0));
-        }
-        (keys, volatile)
-    }
-
     /// All slots that have keys, ascending.
     pub fn occupied_slots(&self, db: DbIndex) -> Vec<u16> {
         self.occupied(db).into_iter().flat_map(AtomicSlotSet::iter).collect()
@@ -660,12 +622,6 @@ impl Keyspace {
 
     fn occupied(&self, db: DbIndex) -> Option<&AtomicSlotSet> {
         self.database(db)?.occupied.get().map(Box::as_ref)
-    }
-
-    /// The slots that have keys in any database.
-    pub fn occupied_anywhere(&self) -> SlotSet {
-        let all = self.databases.iter().filter_map(|database| database.occupied.get());
-        all.fold(SlotSet::new(), |sum, slots| sum.union(&slots.load()))
     }
 
     /// How many keys a slot has in a database.

@@ -101,6 +101,17 @@ pub enum ExpiryMode {
 /// A locked slot: its database, its number and its contents.
 type Locked<'k> = (DbIndex, u16, SlotGuard<'k>);
 
+/// Whether a command on a node of a cluster may use keys that it does not name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OtherSlots {
+    /// This node has all keys of the database.
+    Allowed,
+    /// The client has cluster support, and gets the error of Redis.
+    Refused,
+    /// The client sees one server, so the error names the cure.
+    RefusedWithCure,
+}
+
 /// The locked slots of one command or transaction, through which it reads and changes records.
 pub struct View<'k> {
     keyspace: &'k Keyspace,
@@ -142,8 +153,8 @@ pub struct View<'k> {
     fetched: Cell<usize>,
     /// Reads leave the eviction bits alone (CLIENT NO-TOUCH).
     pub no_touch: bool,
-    /// This node of a cluster has all slots and the client sees one server, so a command may follow names into any slot.
-    pub takes_any_keys: bool,
+    /// Whether a command on a node of a cluster may follow names into other slots.
+    pub other_slots: OtherSlots,
     /// A text among the command's arguments that may become a value without being copied.
     offered: Option<Arc<Vec<u8>>>,
     /// The decompressed copy of the record that was lent last.
@@ -241,7 +252,7 @@ impl<'k> View<'k> {
             hinted: Cell::new(0),
             fetched: Cell::new(0),
             no_touch: false,
-            takes_any_keys: false,
+            other_slots: OtherSlots::Refused,
             offered: None,
             decompressed: None,
             tally: Tally::default(),

@@ -95,6 +95,8 @@ pub struct Core {
     pub(super) granted: Vec<(NodeId, SlotSet)>,
     /// Slots that have left this shard, while their keys may still be here.
     pub(super) departed: Departed,
+    /// The unsharded databases, which the core only records in nodes.conf.
+    pub(super) unsharded: larder_base::DatabaseSet,
     /// Set if nothing but its keys says that this node owns its slots.
     pub(super) presumed: Option<Presumed>,
     pub(super) election: Option<Election>,
@@ -167,6 +169,7 @@ impl Core {
             imports: Vec::new(),
             granted: Vec::new(),
             departed: Departed::default(),
+            unsharded: larder_base::DatabaseSet::EMPTY,
             presumed: None,
             election: None,
             lost_elections: 0,
@@ -327,6 +330,10 @@ impl Core {
         let wanted = self.output.follows.as_ref().map(|(_, host, port)| (host.as_str(), *port));
         let source = report.source.as_ref().map(|(host, port)| (host.as_str(), *port));
         report.primary_link_up &= source == wanted;
+        if let Some(unsharded) = report.unsharded.filter(|it| *it != self.unsharded) {
+            self.unsharded = unsharded;
+            self.save_now();
+        }
         let before = std::mem::replace(&mut self.data, report);
         self.history_reported(&before);
         self.replication_reported(&before);

@@ -138,7 +138,9 @@ pub enum ShutdownStep {
 /// State of the data plane.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DataReport {
-    /// Slots that hold keys. The table is kept up to date by the data plane, so the report costs a copy of 2 KiB.
+    /// The unsharded databases; `None` leaves the list in nodes.conf as it is.
+    pub unsharded: Option<larder_base::DatabaseSet>,
+    /// Routing slots that hold keys. The table is kept up to date by the data plane, so the report costs a copy of 2 KiB.
     pub slots_with_keys: SlotSet,
     /// Replication offset: on a primary the end of its stream; on a replica what it has applied, also while the link is
     /// down, and 0 until its first full synchronisation with anybody is complete.

@@ -39,6 +39,7 @@ impl Core {
             imports: self.imports.iter().map(|import| import.about.clone()).collect(),
             complete_imports: complete.map(|import| import.about.name).collect(),
             departed: self.departed.slots.clone(),
+            unsharded: self.unsharded,
             synced_history: self.following.history.filter(|_| self.members.me.is_replica()),
             left_cluster: self.upkeep.removals.has_left,
             removed_nodes: self.upkeep.removals.removed.iter().copied().collect(),
@@ -131,6 +132,7 @@ impl Core {
         self.upkeep.removals.places = conf.removed_places.into();
         self.keeping.rescued_mode = conf.rescued_mode;
         self.keeping.knew_loading = conf.may_vote_while_loading;
+        self.unsharded = conf.unsharded;
         self.departed.slots = conf.departed;
         self.departed.grown = Some(self.now);
         if self.members.others().next().is_none() {

@@ -28,6 +28,12 @@ pub trait ClusterHost: ReplicationHost {
     /// Passes on a member's message in the exchange of settings.
     fn receive_settings(&self, from: NodeName, message: Vec<u8>);
 
+    /// Whether this node has compared its settings with the majority since its start, or has no need to.
+    fn has_compared_settings(&self) -> bool;
+
+    /// A reachable member that can hold settings, and has others than this node.
+    fn member_with_other_settings(&self) -> Option<NodeName>;
+
     /// Discards the settings, because the node has left its cluster.
     fn discard_settings(&self);
 

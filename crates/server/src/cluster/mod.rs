@@ -7,6 +7,7 @@
 //! - [`migrate`]: keys that go to another server, over a connection of [`peer`], and are [`in_flight`] meanwhile;
 //! - [`moves`]: replicas hear of slots on the move before that begins;
 //! - [`coverage`]: the slots for which this node can answer a search;
+//! - [`databases`]: unsharded databases stay with slot 0;
 //! - [`judge`]: where a blocked client is to go when its slot has moved;
 //! - [`slot_export`], [`slot_import`]: slots that move whole, with [`slot_jobs`], the list of them, and [`slot_stream`] and
 //!   [`slot_words`], what is said;
@@ -24,6 +25,7 @@ pub mod bus;
 pub mod conf_file;
 pub mod connections;
 pub mod coverage;
+pub mod databases;
 pub mod disk;
 pub mod handover;
 mod held_settings;
@@ -61,7 +63,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use larder_base::time::Millis;
-use larder_base::{AtomicSlotSet, Slot};
+use larder_base::{AtomicSlotSet, DatabaseSet, Slot};
 use larder_cluster::SlotSet;
 use larder_cluster::membership::{
     Command, CommandError, Core, Event, LinkId, PrimaryStatus, Query, SlotChange, SyncRefusal,
@@ -142,6 +144,8 @@ pub struct Cluster {
     pub slot_jobs: SlotJobs,
     /// The connections of running `larder cluster` commands.
     pub operators: Operators,
+    /// The databases that take no writes, because they are about to change their kind.
+    pub closed_databases: Mutex<DatabaseSet>,
     /// The forwarded requests that wait for an owner.
     pub line: Arc<Line>,
     /// Bytes that wait to be sent, by link, where there are any.
@@ -187,6 +191,7 @@ impl Cluster {
             in_flight: InFlight::default(),
             slot_jobs: SlotJobs::default(),
             operators: Operators::default(),
+            closed_databases: Mutex::default(),
             line: Arc::default(),
             backlogs: Mutex::default(),
             links: AtomicUsize::new(0),

@@ -106,6 +106,7 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
     };
     let has_unreplicated_writes = server.replication().in_sync.lock().has_unreplicated_writes;
     DataReport {
+        unsharded: Some(server.engine().keyspace.unsharded()),
         slots_with_keys,
         offset,
         history: Some(history),

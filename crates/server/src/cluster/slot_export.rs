@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
+use larder_base::{DatabaseSet, Slot};
 use larder_cluster::SlotSet;
 use larder_cluster::layout::WorkKind;
 use larder_cluster::membership::Command;
@@ -27,7 +28,7 @@ use super::peer::{Peer, PeerError};
 use super::slot_jobs::{SlotJob, Stage};
 use super::slot_stream::{Garbled, Requests, Selection, Unfit};
 use super::slot_words::word;
-use super::{shard_functions, slots};
+use super::{databases, shard_functions, slots};
 use crate::durability::cut::{Cut, cut};
 use crate::durability::journal::{OutOfReach, Reader};
 use crate::durability::{aof_base, rdb_file};
@@ -105,6 +106,7 @@ pub fn begin(
         return fail("Slot migration can only be used on primary nodes.".to_owned());
     }
     for (slots, target) in &slot_moves {
+        databases::keep_home(&**server, slots.contains(Slot::HOME))?;
         let own = slots.iter().filter(|slot| table.is_own(*slot)).count();
         match own {
             0 => return fail("Slots are not served by this node.".to_owned()),
@@ -217,10 +219,14 @@ struct Export<'s> {
     lag: Lag,
     /// The revision of the functions when they were last offered to the target.
     functions: Option<u64>,
+    /// The databases whose keys are left out.
+    unsharded: DatabaseSet,
 }
 
 impl<'s> Export<'s> {
     fn connect(server: &'s Arc<dyn ClusterHost>, job: &'s SlotJob) -> Result<Export<'s>, End> {
+        let unsharded = server.engine().keyspace.unsharded();
+        databases::await_members(&**server).map_err(End::Failed)?;
         let (config, table) = (server.node().config(), server.cluster().newest_table());
         let Some(node) = table.node(job.target) else {
             return End::failed("The target node is not known any more");
@@ -255,6 +261,7 @@ impl<'s> Export<'s> {
             generation: server.primary_generation(),
             lag: Lag::default(),
             functions: None,
+            unsharded,
         })
     }
 
@@ -367,6 +374,9 @@ impl<'s> Export<'s> {
                             &job.about.slots,
                         ))?;
                         self.send(&word("PAUSED"))?;
+                    }
+                    if server.engine().keyspace.unsharded() != self.unsharded {
+                        return End::failed("The list of unsharded databases has changed");
                     }
                     if self.wants.slots {
                         self.grant()?;

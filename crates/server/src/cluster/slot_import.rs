@@ -302,7 +302,7 @@ impl<'s> Import<'s> {
             let history = args.i64(at + 2).ok().and_then(History::from_number).ok_or(Garbled)?;
             let key = args.at(at + 1);
             if usize::from(db) < keyspace.databases()
-                && self.job.about.slots.contains(Slot::of_key(key))
+                && self.job.about.slots.contains(keyspace.routing_slot_of(DbIndex(db), key))
             {
                 let mut view =
                     keyspace.view(&self.settings, DbIndex(db), &[keyspace.locate(key)], now());
@@ -326,7 +326,8 @@ impl<'s> Import<'s> {
         };
         let request = Request::resolve(&server.engine().keyspace, entry, args, None);
         let slots = &self.job.about.slots;
-        let comes = |slot: u16| Slot::new(slot).is_some_and(|slot| slots.contains(slot));
+        let mask = server.engine().keyspace.routing_mask(self.db);
+        let comes = |slot: u16| Slot::new(slot & mask).is_some_and(|slot| slots.contains(slot));
         if request.keys.is_empty() || !request.keys.iter().all(|key| comes(key.at.slot)) {
             return End::because("The source node sends keys of other slots");
         }

@@ -161,10 +161,16 @@ impl<'s> Selection<'s> {
             self.db = number.and_then(|number| u8::try_from(number).ok()).ok_or(Garbled)?;
             return Ok(());
         }
-        if ["FLUSHALL", "FLUSHDB", "SWAPDB"].iter().any(|name| args.is(0, name)) {
+        let (engine, db) = (self.server.engine(), self.db);
+        let stays = engine.keyspace.is_unsharded(DbIndex(db));
+        if ["FLUSHALL", "SWAPDB"].iter().any(|name| args.is(0, name))
+            || !stays && args.is(0, "FLUSHDB")
+        {
             return Err(Unfit::Flushed);
         }
-        let (engine, db) = (self.server.engine(), self.db);
+        if stays {
+            return Ok(());
+        }
         let Some(entry) = engine.registry.find_recorded(args.at(0)) else { return Ok(()) };
         let request = Request::resolve(&engine.keyspace, entry, args, None);
         let slots = self.slots;

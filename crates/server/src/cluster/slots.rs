@@ -15,8 +15,8 @@ use larder_protocol::reply::{Reply, Version};
 use larder_store::DbIndex;
 
 use super::host::ClusterHost;
-use super::judge;
 use super::slot_jobs::SlotJob;
+use super::{databases, judge};
 use crate::blocking::Waiter;
 use crate::client::codec;
 use crate::client::connection::Client;
@@ -51,6 +51,11 @@ pub fn in_background(node: &Node, work: impl FnOnce() + Send + 'static) {
 /// Deletes the keys of slots that belong to others now. Replicas and client-side caches learn of it as of any deletion. Keyspace
 /// events are not raised while the slots are hidden.
 pub fn delete(server: &dyn ClusterHost, gone: &SlotSet) {
+    if server.engine().keyspace.occupied_anywhere().intersects(gone)
+        && !databases::await_list(server)
+    {
+        return;
+    }
     let is_foreign = |table: &RoutingTable, slot: Slot| {
         let comes = table.imports.iter().any(|import| import.slots.contains(slot));
         !table.is_own(slot) && !comes && table.importing_from(slot).is_none()
@@ -98,15 +103,18 @@ fn delete_in(
     may_go: &impl Fn(&RoutingTable, Slot) -> bool,
 ) {
     loop {
+        // Unsharded keys stay even if their routing slot has gone, because no move has copied them.
+        let stays = || server.engine().keyspace.is_unsharded(db);
         let keys = server.engine().keyspace.keys_in_slot(db, slot, TOGETHER);
-        if keys.is_empty() {
+        if keys.is_empty() || stays() {
             return;
         }
         super::breaks::take_if_due();
         // With the state of the applier, so that no snapshot is cut between the change and its record, nor does the slot come
         // back meanwhile.
         let mut applier_state = server.node().applier_state.lock();
-        if server.replication().is_replica() || !may_go(&server.cluster().table(), slot) {
+        if server.replication().is_replica() || stays() || !may_go(&server.cluster().table(), slot)
+        {
             return;
         }
         let (mut ready, mut rng) = (Vec::new(), Rng::new(1));
@@ -169,7 +177,14 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
             .for_each(|slot| server.node().key_stats.slots.forget(slot));
     }
     flush_forwarded_caches(server, states, &table);
-    server.engine().keyspace.tags().refuse_loads_in(&gained(&server.cluster().table(), &table));
+    let gained = gained(&server.cluster().table(), &table);
+    let gains_home =
+        gained.contains(Slot::HOME) && !server.engine().keyspace.unsharded().is_empty();
+    server.engine().keyspace.tags().refuse_loads_in(&if gains_home {
+        SlotSet::all()
+    } else {
+        gained
+    });
     let loses_slots = !server.cluster().table().own_slots.difference(&table.own_slots).is_empty();
     let is_replaced = loses_slots && !server.cluster().is_before_deadline(now());
     server.cluster().install(table);
@@ -187,6 +202,17 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
         }
     }
     end_shard_subscriptions(server, states);
+}
+
+/// Tells clients that a database has changed its kind, and so may be on other nodes now. In the exclusive section.
+pub(super) fn reroute_databases(server: &dyn ClusterHost, states: &mut Others<'_>) {
+    server.engine().keyspace.tags().refuse_loads_in(&SlotSet::all());
+    for state in states.iter_mut() {
+        for client in state.clients.iter_mut().filter_map(|place| place.client.as_deref_mut()) {
+            redirect_waiting(server, client);
+            client.session.tracker.iter().for_each(|it| it.invalidate(server.engine(), None));
+        }
+    }
 }
 
 /// The slots in which this node begins to take writes, as their owner or as the target of single keys.

@@ -5,11 +5,13 @@ use larder_base::slot::{Slot, hash_tag};
 use larder_cluster::SlotSet;
 use larder_commands::{Args, CommandError};
 use larder_forward::gather::{Answer, Step};
+use larder_store::DbIndex;
 
 use crate::client::codec;
 use crate::client::rejection::Rejection;
 use crate::client::session::Via;
 use crate::cluster::coverage::Coverage;
+use crate::dispatch::databases;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::Call;
 
@@ -19,11 +21,13 @@ use crate::dispatch::runner::Call;
 /// The request cannot wait for other nodes.
 pub(super) fn has_all_keys(
     call: &mut Call<'_, '_, '_>,
+    db: DbIndex,
     args: Args<'_>,
 ) -> Result<bool, CommandError> {
-    let cluster = &call.runner.server.cluster;
-    if !cluster.is_on()
-        || cluster.are_all_open_to(call.session.port) && cluster.is_before_deadline(call.runner.now)
+    let (server, port) = (call.runner.server, call.session.port);
+    if !server.cluster.is_on()
+        || databases::is_whole_here(server, db, port)
+            && server.cluster.is_before_deadline(call.runner.now)
     {
         return Ok(true);
     }
@@ -64,6 +68,27 @@ pub(super) fn read_part(
         ));
     }
     Step::parse(args.at(1)).zip(SlotSet::from_bitmap(args.at(2))).ok_or(CommandError::SYNTAX)
+}
+
+/// Decides for which of the asked slots of a database this node answers.
+pub(super) fn cover(
+    call: &Call<'_, '_, '_>,
+    db: DbIndex,
+    step: Step,
+    asked: SlotSet,
+) -> Result<Coverage, Rejection> {
+    let (server, now) = (call.runner.server, call.runner.now);
+    if !server.node.engine.keyspace.is_unsharded(db) {
+        return server.cluster.cover(step, asked, now);
+    }
+    // The other steps concern a migration, in which these keys take no part.
+    if step != Step::Owned {
+        return Ok(Coverage::Outdated);
+    }
+    server
+        .cluster
+        .cover(step, [Slot::HOME].into_iter().collect(), now)
+        .map(|_| Coverage::Slots(asked))
 }
 
 /// Runs one turn of a part. `work` gets the slots that this node may cover now, and replies if it has finished.

@@ -109,7 +109,7 @@ fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
             if !call.finds_free(slot) {
                 return Ok(());
             }
-            let count = server.node.engine.keyspace.count_in_slot(call.session.db, slot);
+            let count = server.node.engine.keyspace.count_routed_to(call.session.db, slot);
             call.reply().count(count);
             return Ok(());
         }
@@ -150,6 +150,7 @@ fn apply_change(
 ) -> Result<(), CommandError> {
     let server = call.runner.server;
     let change = change_of(name, args)?;
+    crate::cluster::databases::check_command(server, &change)?;
     if let Change::Failover(_) = change {
         server.held_settings().check_promotion()?;
     }
@@ -193,15 +194,18 @@ fn keys_in_slot(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
     let (keyspace, db) = (&server.node.engine.keyspace, call.session.db);
     let filter = listings::key_filter(server, call.session);
     let examined = if filter.is_some() { usize::MAX } else { count };
-    if !call.finds_free(slot)
-        || call
-            .leaves_without_slots(keyspace.count_in_slot(db, slot).min(examined) * long::KEY_NANOS)
+    let own_slots = keyspace.slots_routed_to(db, slot);
+    if !own_slots.iter().all(|own| call.finds_free(*own))
+        || call.leaves_without_slots(
+            keyspace.count_routed_to(db, slot).min(examined) * long::KEY_NANOS,
+        )
     {
         return Ok(());
     }
     // A tool must not send the hidden keys of a slot that has moved whole after them.
     let has_left = server.cluster.table().departed.contains(slot) && server.cluster.has_keepers();
-    let mut keys = if has_left { Vec::new() } else { keyspace.keys_in_slot(db, slot, examined) };
+    let listed = own_slots.into_iter().flat_map(|own| keyspace.keys_in_slot(db, own, examined));
+    let mut keys: Vec<_> = listed.take(if has_left { 0 } else { examined }).collect();
     keys.retain(|key| filter.as_ref().is_none_or(|shows| shows(key)));
     keys.truncate(count);
     let mut reply = call.reply();

@@ -97,7 +97,7 @@ fn awaits_index(call: &mut Call<'_, '_, '_>, selection: Selection<'_>) -> bool {
 
 fn invalidate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let earlier = call.session.running.take_unfinished::<Sweep>();
-    if !all_slots::has_all_keys(call, args)? {
+    if !all_slots::has_all_keys(call, call.session.db, args)? {
         return Ok(());
     }
     let selection = admit(call.runner.server, call.client(), args.from(1), call.runner.now)?;
@@ -122,7 +122,7 @@ fn part(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError>
     let server = call.runner.server;
     let (step, asked) = all_slots::read_part(call, args)?;
     // Slots can leave between any two turns. The entry node asks their new owner for those that the answer leaves out.
-    let coverage = server.cluster.cover(step, asked, call.runner.now);
+    let coverage = all_slots::cover(call, call.session.db, step, asked);
     all_slots::answer_part(call, coverage, |call, served| {
         if args.at(3) == CHECK {
             return all_slots::reply(call, &Answer::Covers(served, b""));

@@ -51,7 +51,7 @@ pub const COMMANDS: &[(ControlCommand, &str)] = &[
                 arity: 2,
                 flags: Flags::WRITE.or(Flags::NOSCRIPT).or(Flags::NO_MULTI),
                 tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-                ..BASE.with(Rules::on_shards(Merge::AllSucceeded).and(Special::Logged))
+                ..BASE.with(Rules::on_database(Merge::AllSucceeded).and(Special::Logged))
             },
             flush,
         ),

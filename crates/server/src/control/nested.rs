@@ -122,7 +122,7 @@ pub fn run_alone(call: &mut Call<'_, '_, '_>, request: &Request<'_>, part: Part)
         let session = &mut *call.session;
         let mut view =
             execution::view_for(&server.node.engine, session.db, request, call.runner.now);
-        view.takes_any_keys = routing::takes_any_keys(server, session);
+        view.other_slots = routing::other_slots(server, session, request);
         let (origin, copies) = match part {
             Part::OfScript(copies) => (Origin::Script, copies),
             Part::OfTransaction | Part::Whole => (Origin::Transaction, Copies::All),

@@ -419,7 +419,7 @@ fn check(
     }
     let writes = !flags.has(ScriptFlags::NO_WRITES);
     if writes && let Some(key) = keys.first() {
-        routing::of_writing_script(server, key)
+        routing::of_writing_script(server, call.session, key)
             .map_err(|rejection| codec::error_of(rejection, &call.session.remote))?;
     }
     if writes && !flags.has(ScriptFlags::ALLOW_OOM) && call.session.running.lacks_memory {

@@ -13,6 +13,7 @@ use larder_search::{Definition, Kind, Summary, write_info, write_name};
 use self::definitions::{run, run_unless_done};
 use crate::control::all_slots;
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::search::INDEXED;
 use crate::search::LiveIndex;
 
 const SEARCH: Draft = Command { since: "0.2.0", ..Command::control(Group::Search) };
@@ -200,7 +201,7 @@ pub const COMMANDS: &[ControlCommand] = &[
 ];
 
 fn info(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    if !all_slots::has_all_keys(call, args)? {
+    if !all_slots::has_all_keys(call, INDEXED, args)? {
         return Ok(());
     }
     let index = call.runner.server.search.find(args.at(1)).ok_or(UNKNOWN_INDEX)?;

@@ -39,7 +39,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: Flags::READONLY.or(Flags::FAST),
             categories: &["@keyspace"],
             summary: "Counts the keys in the selected database.",
-            ..BASE.with(Rules::on_shards(Merge::Sum))
+            ..BASE.with(Rules::on_database(Merge::Sum))
         },
         dbsize,
     ),
@@ -49,7 +49,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             summary: "Deletes every key in the selected database.",
             ..FLUSH.with(
-                Rules::on_shards(Merge::AllSucceeded)
+                Rules::on_database(Merge::AllSucceeded)
                     .replay(Replay::FlushDatabase)
                     .and(Special::Logged),
             )

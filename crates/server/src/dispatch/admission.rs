@@ -284,7 +284,11 @@ impl Gate {
                 session.modes.asking
                     || session.modes.sequence == Sequence::Halted
                     || forwarding::may_overtake(server, session),
-            ),
+            )
+            .min(match restrictions.has_any([Restriction::ClosedDatabase]) {
+                true => Opening::Reads,
+                false => Opening::ReadsAndWrites,
+            }),
             Gate::Subscription => Opening::unless(gates::only_listens(session)),
             Gate::Memory => Opening::unless(server.node.must_make_room()),
             Gate::State => {
@@ -350,6 +354,8 @@ pub struct Pass {
     opening: Opening,
     /// Any change of these ends the pass.
     restrictions: RestrictionSet,
+    /// Turns a key's slot into its routing slot.
+    routing_mask: u16,
 }
 
 impl Pass {
@@ -394,7 +400,11 @@ impl Pass {
             .min(monitor.opening(server, session, port, restrictions))
             .min(transaction.opening(server, session, port, restrictions))
             .min(storage.opening(server, session, port, restrictions));
-        Pass { opening, restrictions }
+        Pass {
+            opening,
+            restrictions,
+            routing_mask: server.node.engine.keyspace.routing_mask(session.db),
+        }
     }
 
     /// Whether a key may be cold.
@@ -420,10 +430,11 @@ impl Pass {
     ) -> bool {
         let OneKey { entry, args, at } = request;
         let writes = entry.command.flags.has(Flags::WRITE);
+        let slot = at.slot & self.routing_mask;
         let is_admitted = self.opening
             >= if writes { Opening::ReadsAndWrites } else { Opening::Reads }
             && server.node.engine.restrictions.current() == self.restrictions
-            && (server.cluster.is_open(at.slot) || reads_copy(server, session, at))
+            && (server.cluster.is_open(slot) || reads_copy(server, session, slot))
             && server.cluster.is_before_deadline(now)
             && !(writes && server.node.must_make_room())
             && (!session.login.is_limited
@@ -438,8 +449,8 @@ impl Pass {
 /// Whether a client of the reader port may use this replica's copy of a key.
 #[cold]
 #[inline(never)]
-fn reads_copy(server: &Server, session: &Session, at: Located) -> bool {
-    server.cluster.is_copy_open(session.port, at.slot)
+fn reads_copy(server: &Server, session: &Session, slot: u16) -> bool {
+    server.cluster.is_copy_open(session.port, slot)
 }
 
 /// Apart from the loops of the short paths, which most users run without it.

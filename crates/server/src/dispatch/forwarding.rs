@@ -14,6 +14,7 @@ use larder_forward::plan::message_slot;
 use larder_forward::request::{Request, Route};
 use larder_forward::scan;
 use larder_forward::sequence::Sequence;
+use larder_forward::topology::may_stay_home;
 use larder_forward::transaction::only_publishes;
 use larder_protocol::Version;
 use larder_script::ScriptDigest;
@@ -62,6 +63,7 @@ pub(super) fn of_request(
     let port = if lacks_copy { PortRole::General } else { session.port };
     let here = Here {
         server,
+        is_unsharded: server.node.engine.keyspace.is_unsharded(session.db),
         port,
         is_serving: server.cluster.is_before_deadline(now),
         may_overtake: may_overtake(server, session),
@@ -72,7 +74,7 @@ pub(super) fn of_request(
         Some(_) => return Site::Undecided,
         None if entry.command.rules.forwarding == Forwarding::Publish => publishes_here(server),
         None => {
-            let request = Request::new(entry.command, args);
+            let request = Request::new(entry.command, args, here.is_unsharded);
             here.runs(&request)
                 && !(request.changes_replicas() && server.cluster.table().nodes.len() > 1)
         }
@@ -86,7 +88,17 @@ pub(super) fn has_missed_primary(server: &Server, session: &Session, entry: Entr
     session.modes.sequence == Sequence::On
         && session.port != PortRole::Reader
         && (entry.runs_scripts || entry.command.rules.forwarding == Forwarding::Publish)
-        && server.cluster.table().own_slots.is_empty()
+        && lacks_session_shard(server, session)
+}
+
+/// Whether this node is not the primary that gets a session's requests without keys: the home shard's for an unsharded database,
+/// or else any.
+pub fn lacks_session_shard(server: &Server, session: &Session) -> bool {
+    let table = server.cluster.table();
+    match server.node.engine.keyspace.is_unsharded(session.db) {
+        true => !table.is_own(Slot::HOME),
+        false => table.own_slots.is_empty(),
+    }
 }
 
 /// Whether a message is published here instead of on the node that orders all messages. Messages need no data, so they go on
@@ -105,6 +117,8 @@ pub fn publishes_here(server: &Server) -> bool {
 /// This node, at one moment.
 struct Here<'s> {
     server: &'s Server,
+    /// The kind of the session's database.
+    is_unsharded: bool,
     port: PortRole,
     is_serving: bool,
     may_overtake: bool,
@@ -121,6 +135,10 @@ impl Here<'_> {
         self.is_serving && self.server.cluster.are_all_open_to(self.port)
     }
 
+    fn has_home(&self) -> bool {
+        self.is_serving && self.server.cluster.is_open_to(self.port, Slot::HOME.get())
+    }
+
     /// Keys that merely happen to share this node do not count: the next slot move would break the program that relies on it.
     fn has_together(&self, mut slots: impl Iterator<Item = Slot>) -> bool {
         let Some(first) = slots.next() else { return true };
@@ -133,6 +151,12 @@ impl Here<'_> {
     fn runs(&self, request: &Request<'_>) -> bool {
         match request.route() {
             Route::Entry => true,
+            Route::Scan if request.is_for_home() => {
+                self.has_home() && !scan::is_tagged(request.args.at(1))
+            }
+            Route::Primary | Route::All { .. } | Route::EverySlot if request.is_for_home() => {
+                self.has_home()
+            }
             Route::Owner => self.has_together(request.slots()),
             Route::Split(_) => request.slots().all(|slot| self.has_slot(slot)),
             Route::All { .. } => self.has_all_slots() || self.knows_scripts_of(request),
@@ -165,24 +189,32 @@ impl Here<'_> {
             return true;
         }
         let words = queue::words_of(multi);
-        let requests = requests_of(&self.server.node.engine, &words);
+        let requests = requests_of(&self.server.node.engine, session, &words);
         if only_publishes(&requests) && session.watches.keys.is_empty() {
             return publishes_here(self.server);
         }
-        let watched = session.watches.keys.keys().map(|(_, key)| Slot::of_key(key));
+        let keyspace = &self.server.node.engine.keyspace;
+        let watched =
+            session.watches.keys.keys().map(|(db, key)| keyspace.routing_slot_of(*db, key));
+        let is_whole = self.is_unsharded && self.port != PortRole::Reader && self.has_home();
         self.has_together(requests.iter().flat_map(Request::slots).chain(watched))
-            && requests.iter().all(|request| self.runs(request))
+            && requests.iter().all(|it| is_whole && may_stay_home(it.row) || self.runs(it))
     }
 }
 
-/// The queued commands of a transaction, with their routes.
-pub fn requests_of<'q>(engine: &Engine, words: &'q [Vec<&'q [u8]>]) -> Vec<Request<'q>> {
+/// The queued commands of a session's transaction, with their routes. A SELECT among them keeps the kind of the database.
+pub fn requests_of<'q>(
+    engine: &Engine,
+    session: &Session,
+    words: &'q [Vec<&'q [u8]>],
+) -> Vec<Request<'q>> {
+    let is_unsharded = engine.keyspace.is_unsharded(session.db);
     let of = |words: &'q Vec<&'q [u8]>| {
         let args = Args::new(words);
         let Some(entry) = engine.registry.find(args.at(0)) else {
             unreachable!("only known commands are queued")
         };
-        Request::new(entry.command, args)
+        Request::new(entry.command, args, is_unsharded)
     };
     words.iter().map(of).collect()
 }

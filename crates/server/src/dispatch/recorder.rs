@@ -1,6 +1,7 @@
 //! What is kept of a command that ran: counts, statistics by command, the logs of remarkable ones, latency
 //! events. The same for a command alone, in a transaction, and at the end of its wait. It runs nothing.
 
+use larder_store::keyspace::Located;
 use std::sync::atomic::Ordering;
 
 use larder_base::Slot;
@@ -98,6 +99,7 @@ impl CommandRecorder<'_> {
         }
         let request =
             Request::resolve(&self.server.node.engine.keyspace, ran.entry, ran.args, None);
+        let mask = self.server.node.engine.keyspace.routing_mask(session.db);
         if is_sampled && !request.keys.is_empty() {
             if events.is_on() && !ran.failed {
                 self.count_reads(
@@ -106,10 +108,11 @@ impl CommandRecorder<'_> {
                     &lookups::results(&request, only_lookup, ran.reply),
                 );
             }
-            hot.count(session.db, request.keys.iter().map(|key| (key.name, key.at)));
+            let routed = |at: Located| Located { slot: at.slot & mask, ..at };
+            hot.count(session.db, request.keys.iter().map(|key| (key.name, routed(key.at))));
         }
         if by_slot {
-            self.count_for_slot(&ran, &request);
+            self.count_for_slot(&ran, &request, mask);
         }
     }
 
@@ -123,11 +126,11 @@ impl CommandRecorder<'_> {
         }
     }
 
-    /// Counts a command for the slot of its first key or channel.
-    fn count_for_slot(&self, ran: &CompletedCommand<'_>, request: &Request<'_>) {
+    /// Counts a command for the routing slot of its first key, or the slot of its channel.
+    fn count_for_slot(&self, ran: &CompletedCommand<'_>, request: &Request<'_>, mask: u16) {
         let (server, command, args) = (self.server, ran.entry.command, ran.args);
         let slot = match request.keys.first() {
-            Some(key) => key.at.slot,
+            Some(key) => key.at.slot & mask,
             None if command.rules.touches.has_shard_channels() => Slot::of_key(args.at(1)).get(),
             None => return,
         };

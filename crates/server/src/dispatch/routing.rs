@@ -8,16 +8,17 @@ use larder_commands::Flags;
 use larder_commands::rules::{Route, Special, Touches};
 use larder_engine::registry::Entry;
 use larder_forward::topology::is_one_shard;
+use larder_store::view::OtherSlots;
 use larder_store::{DbIndex, ExpiryMode};
 use smallvec::SmallVec;
 
 use super::forwarding::{self, Site};
 use super::outcome::Stop;
-use super::{multi_slot, queue};
+use super::{databases, multi_slot, queue};
 use crate::client::flow::Wait;
 use crate::client::rejection::{Redirect, Rejection, Unserved};
 use crate::client::session::{PortRole, Session, Via};
-use crate::cluster::judge::{DOWN, TRY_AGAIN, UNSERVED};
+use crate::cluster::judge::{self, DOWN, TRY_AGAIN, UNSERVED};
 use crate::request::Request;
 use crate::server::Server;
 
@@ -59,9 +60,11 @@ pub fn of_request(
     if !server.cluster.is_on() {
         return Ok(Verdict::Served);
     }
+    databases::check(server, session, request, false)?;
+    let mask = server.node.engine.keyspace.routing_mask(databases::selected(session, request));
     let verdict = if let Some(first) = request.keys.first()
-        && server.cluster.is_open(first.at.slot)
-        && request.keys.iter().all(|key| key.at.slot == first.at.slot)
+        && server.cluster.is_open(first.at.slot & mask)
+        && request.keys.iter().all(|key| (key.at.slot ^ first.at.slot) & mask == 0)
         && server.cluster.is_before_deadline(now)
         && !forwarding::may_overtake(server, session)
     {
@@ -72,7 +75,7 @@ pub fn of_request(
         match look_closer(server, session, request, now, alone)? {
             verdict @ (Verdict::Forwarded | Verdict::Deferred) => return Ok(verdict),
             verdict => {
-                if !alone && takes_any_keys(server, session) {
+                if !alone && multi_slot::relies_on_one_shard(server, session) {
                     multi_slot::note_request(server, session, request);
                 }
                 verdict
@@ -103,6 +106,12 @@ pub(super) fn wait_or_refuse(
         && !forwarding::has_missed_primary(server, session, entry)
     {
         Stop::Wait(Wait::Background)
+    } else if rejection == CROSS_SLOT {
+        multi_slot::note_refusal(server, session, entry.command.name);
+        match session.via {
+            Via::Direct => rejection.into(),
+            Via::Forwarding | Via::Link => larder_forward::plan::CROSS_SLOT.into(),
+        }
     } else {
         rejection.into()
     }
@@ -111,7 +120,11 @@ pub(super) fn wait_or_refuse(
 /// Whether the session's transaction uses only keys of one slot that this node serves. A closer look at a large queue would be long.
 fn is_open_transaction(server: &Server, session: &Session, now: Millis) -> bool {
     let Some(plan) = session.multi.as_ref().map(|multi| &multi.plan) else { return false };
-    matches!(*plan.slots, [only] if server.cluster.is_open(only))
+    let is_open = match server.node.engine.keyspace.is_unsharded(session.db) {
+        true => !plan.slots.is_empty() && server.cluster.is_open(Slot::HOME.get()),
+        false => matches!(*plan.slots, [only] if server.cluster.is_open(only)),
+    };
+    is_open
         && !(plan.has_control || plan.needs_exclusive)
         && (session.via == Via::Direct
             || !session.watches.is_remote && session.watches.keys.is_empty())
@@ -123,8 +136,8 @@ fn is_open_transaction(server: &Server, session: &Session, now: Millis) -> bool 
 ///
 /// # Errors
 /// Where the client is to go.
-pub fn of_writing_script(server: &Server, key: &[u8]) -> Result<(), Rejection> {
-    let slot = Slot::of_key(key);
+pub fn of_writing_script(server: &Server, session: &Session, key: &[u8]) -> Result<(), Rejection> {
+    let slot = server.node.engine.keyspace.routing_slot_of(session.db, key);
     if !server.cluster.is_on() || server.cluster.is_open(slot.get()) {
         return Ok(());
     }
@@ -132,19 +145,34 @@ pub fn of_writing_script(server: &Server, key: &[u8]) -> Result<(), Rejection> {
     if table.is_own(slot) || table.importing_from(slot).is_some() {
         return Ok(());
     }
-    Err(table.owner(slot).map_or(UNSERVED, |owner| Rejection::moved(slot, owner)))
+    let redirect = |owner| judge::redirect(&server.node.engine, session, session.db, slot, owner);
+    Err(table.owner(slot).map_or(UNSERVED, redirect))
 }
 
 /// Whether all keys of a request are in slots that this node owns and does not migrate, whatever the state of the cluster.
-pub fn has_own_keys(server: &Server, request: &Request<'_>) -> bool {
-    let table = server.cluster.table();
-    let mut slots = request.keys.iter().filter_map(|key| Slot::new(key.at.slot));
+pub fn has_own_keys(server: &Server, db: DbIndex, request: &Request<'_>) -> bool {
+    let (table, mask) = (server.cluster.table(), server.node.engine.keyspace.routing_mask(db));
+    let mut slots = request.keys.iter().filter_map(|key| Slot::new(key.at.slot & mask));
     slots.all(|slot| table.is_own(slot) && table.migrating_to(slot).is_none())
 }
 
-/// Whether a session may use keys of several slots together here: it sees one server, and this node serves all slots.
+/// Whether a session may use any keys of its database together here. With cluster support, it may only in an unsharded one.
 pub fn takes_any_keys(server: &Server, session: &Session) -> bool {
-    session.via != Via::Direct && server.cluster.are_all_open_to(session.port)
+    (session.via != Via::Direct || server.node.engine.keyspace.is_unsharded(session.db))
+        && databases::is_whole_here(server, session.db, session.port)
+}
+
+/// The same for a command that follows names to further keys.
+pub fn other_slots(server: &Server, session: &Session, request: &Request<'_>) -> OtherSlots {
+    if !server.cluster.is_on() {
+        return OtherSlots::Allowed;
+    }
+    multi_slot::note_patterns(server, session, request);
+    match (takes_any_keys(server, session), session.via) {
+        (true, _) => OtherSlots::Allowed,
+        (false, Via::Direct) => OtherSlots::Refused,
+        (false, Via::Forwarding | Via::Link) => OtherSlots::RefusedWithCure,
+    }
 }
 
 /// What a request, or a transaction as a whole, wants.
@@ -174,9 +202,7 @@ impl<'b> Wanted<'b> {
         request: &'b Request<'_>,
         queued: &'b [Request<'_>],
     ) -> Wanted<'b> {
-        // A request that is queued will run where the transaction has selected by then.
-        let selected = session.multi.as_ref().and_then(|multi| multi.selected);
-        let db = selected.filter(|_| !request.entry.is_exec).unwrap_or(session.db);
+        let db = databases::selected(session, request);
         let mut wanted = Wanted { db, asks: session.modes.asking, ..Wanted::default() };
         wanted.add(server, request);
         for queued in queued {
@@ -196,7 +222,9 @@ impl<'b> Wanted<'b> {
         self.writes |= command.flags.has(Flags::WRITE);
         self.asks |= command.flags.has(Flags::ASKING);
         self.migrates |= command.rules.has(Special::Migrates);
-        let located = keys.iter().filter_map(|key| Some((Slot::new(key.at.slot)?, db, key.name)));
+        let keyspace = &server.node.engine.keyspace;
+        let routed = |slot| Slot::new(slot & keyspace.routing_mask(db));
+        let located = keys.iter().filter_map(|key| Some((routed(key.at.slot)?, db, key.name)));
         self.slots.extend(located);
         let channels = match command.rules.touches {
             Touches::NextDatabase => {
@@ -219,7 +247,7 @@ impl<'b> Wanted<'b> {
             }
             Touches::SlotOfCursor => {
                 self.lists = true;
-                self.slots.push((Slot::of_key(args.at(1)), db, args.at(1)));
+                self.slots.push((keyspace.routing_slot_of(db, args.at(1)), db, args.at(1)));
                 return;
             }
             Touches::ShardChannels | Touches::FormerShardChannels => args.from(1),
@@ -260,14 +288,18 @@ fn look_closer(
     {
         return Ok(Verdict::Served);
     }
-    if takes_any_keys(server, session) && server.cluster.is_before_deadline(now) {
+    // Shard channels keep their own slots in an unsharded database.
+    if session.via != Via::Direct
+        && server.cluster.are_all_open_to(session.port)
+        && server.cluster.is_before_deadline(now)
+    {
         return Ok(Verdict::Served);
     }
     let multi = session.multi.as_ref().filter(|_| request.entry.is_exec);
     let words = multi.map(queue::words_of).unwrap_or_default();
     let queued = queue::resolve(&server.node.engine, &words);
     let wanted = Wanted::of(server, session, request, &queued);
-    let Some((slot, ..)) = wanted.slots.first().copied() else {
+    let Some((slot, db, _)) = wanted.slots.first().copied() else {
         if wanted.writes || request.entry.command.row(request.args).flags.has(Flags::WRITE) {
             check_not_fenced(server, now)?;
         }
@@ -323,7 +355,10 @@ fn look_closer(
     if (session.modes.reads_here || wanted.channels) && table.is_copied(slot) && !wanted.writes {
         return Ok(Verdict::Served);
     }
-    Err(Rejection::moved(slot, owner))
+    Err(match wanted.channels {
+        true => Rejection::moved(slot, owner),
+        false => judge::redirect(&server.node.engine, session, db, slot, owner),
+    })
 }
 
 /// A removed node sends its clients to the last owner that it knew. Some would never look for the cluster after an error.

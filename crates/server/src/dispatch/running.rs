@@ -353,7 +353,7 @@ impl CommandRunner<'_> {
         // Looked up before the view is made: in between, it would have to be moved.
         let settings: &Settings = &server.node.engine.settings;
         let (db, now_before) = (session.db, self.now);
-        let takes_any_keys = exclusive && routing::takes_any_keys(server, session);
+        let other_slots = exclusive.then(|| routing::other_slots(server, session, request));
         // Other workers can reach the output before the exclusive section ends.
         let omitted_max = if exclusive { 0 } else { session.running.omitted.bytes_max };
         let listable = super::listings::filter_for(server, session, request);
@@ -362,9 +362,11 @@ impl CommandRunner<'_> {
         let mut execution =
             Execution::begin(&server.node.engine, Origin::Client, caller, reply, self.rng, view);
         let (keys, mut expected) = (execution.keys(), Estimate::default());
-        if exclusive && request.entry.command.flags.has(Flags::WHOLE_KEYSPACE) {
+        if let Some(other_slots) = other_slots
+            && request.entry.command.flags.has(Flags::WHOLE_KEYSPACE)
+        {
             *keys = keyspace.view_all(settings, db, self.now);
-            keys.takes_any_keys = takes_any_keys;
+            keys.other_slots = other_slots;
         } else {
             if !exclusive {
                 keys.limit_wait(patience);

@@ -6,7 +6,7 @@ mod streams;
 use std::io::{self, Write};
 use std::sync::atomic::AtomicUsize;
 
-use larder_base::{Millis, Slot, number};
+use larder_base::{Millis, number};
 use larder_cluster::SlotSet;
 use larder_commands::with_item_restore;
 use larder_persist::rdb::{self, Version};
@@ -76,23 +76,22 @@ pub fn write_slots(
     let mut pace = Pace::of(snapshot.key_delay);
     let (step, staged) = if pace.is_slow() { (1, 0) } else { (STEP, STAGED) };
     let (mut wanted, mut usage) = (false, Usage::default());
-    let has = |key: &[u8]| slots.contains(Slot::of_key(key));
+    let has = |db, key: &[u8]| slots.contains(server.engine.keyspace.routing_slot_of(db, key));
     loop {
-        let more =
-            snapshot.step_where(&server.engine.keyspace, step, &|_, key| has(key), &mut |item| {
-                match &item {
-                    Item::Record(_, record) => wanted = has(record.key()),
-                    Item::Begin(head) => wanted = has(head.key),
-                    Item::Member(..) | Item::End => {}
-                    Item::Unreadable(_) => wanted = true,
+        let more = snapshot.step_where(&server.engine.keyspace, step, &has, &mut |item| {
+            match &item {
+                Item::Record(db, record) => wanted = has(*db, record.key()),
+                Item::Begin(head) => wanted = has(head.db, head.key),
+                Item::Member(..) | Item::End => {}
+                Item::Unreadable(_) => wanted = true,
+            }
+            if wanted {
+                base.put(&item);
+                if sends_usage {
+                    usage.note(server, &item);
                 }
-                if wanted {
-                    base.put(&item);
-                    if sends_usage {
-                        usage.note(server, &item);
-                    }
-                }
-            });
+            }
+        });
         usage.write(&mut base.out);
         base.failure.take().map_or(Ok(()), Err)?;
         base.out.pour(sink, if more { staged } else { 0 })?;

@@ -20,7 +20,9 @@ use crate::node::Node;
 /// Empties a database; what was in it is freed in the background, or `at_once`. Returns how many keys it had.
 pub fn flush(server: &dyn DurabilityHost, db: DbIndex, now: Millis, at_once: bool) -> u64 {
     touch_watchers(server.engine(), db, db, now);
-    server.note_flush();
+    if !server.engine().keyspace.is_unsharded(db) {
+        server.note_flush();
+    }
     let bytes = share_of(server, db);
     let trash = server.engine().keyspace.flush(db);
     definitions::database_flushed(server, db);

@@ -25,7 +25,13 @@ pub fn plan(
     let selection = admit(turn.server, client.view(), args.from(1), turn.now)?;
     let gather = |words: &[&[u8]], ending| {
         let words = words.iter().map(|word| word.to_vec()).collect();
-        Plan::gather(PART, Needs::Invalidation, words, ending, planner.topology)
+        Plan::gather(
+            PART,
+            Needs::Invalidation,
+            words,
+            ending,
+            (planner.topology, planner.is_unsharded),
+        )
     };
     let deletion = gather(args.from(1), Ending::Reply(Box::new(sum)));
     // A first round finds a primary that lacks the command before any other deletes. It would double the cost of the usual

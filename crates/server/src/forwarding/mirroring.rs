@@ -148,7 +148,9 @@ impl Forwarder {
                         old.invalidate(&turn.server.node.engine, None);
                     }
                     // The next WATCH must find this stream again.
-                    let is_usual = self.view.topology.is_one_shard && profile.tracking.is_none();
+                    let is_usual = profile.tracking.is_none()
+                        && (self.view.topology.is_one_shard
+                            || turn.server.node.engine.keyspace.is_unsharded(client.session.db));
                     let lane = if is_usual { Lane::Shared } else { Lane::Private };
                     self.links.adapt(id, lane, &profile, turn.now);
                 }

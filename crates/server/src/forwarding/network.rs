@@ -10,6 +10,7 @@ use larder_forward::link::Profile;
 use larder_forward::part::{Absence, Lane, LinkId, Needs, Part, Target};
 use larder_forward::queue::{Choice, Network, Sending, Transport};
 use larder_forward::trunk::Unblock;
+use larder_store::DbIndex;
 
 use super::Turn;
 use super::links::{Key, Links, Unavailable};
@@ -61,6 +62,13 @@ impl ClientNetwork<'_> {
         Ok(id)
     }
 
+    /// Whether all keys of the client's database are on one shard.
+    fn uses_one_shard(&self) -> bool {
+        let db = self.state.profile.as_ref().map(|profile| DbIndex(profile.db));
+        self.view.topology.is_one_shard
+            || db.is_some_and(|db| self.turn.server.node.engine.keyspace.is_unsharded(db))
+    }
+
     fn find(&mut self, part: &Part, redirect: Option<NodeId>) -> Result<LinkId, Unavailable> {
         let node = match part.target {
             Target::Watched(place) => return Ok(place.link),
@@ -74,7 +82,7 @@ impl ClientNetwork<'_> {
         };
         let node = node.ok_or(Unavailable::Unreachable)?;
         // The only shard gets all of a client's requests on one stream, so it sees one session.
-        if part.lane == Lane::Private && self.view.topology.is_one_shard {
+        if part.lane == Lane::Private && self.uses_one_shard() {
             let id = self.find_on(Lane::Shared, node)?;
             if self.links.get(id).is_some_and(|it| it.link.is_stream()) {
                 return Ok(id);
@@ -136,6 +144,7 @@ impl Network for ClientNetwork<'_> {
 
     fn send(&mut self, link: LinkId, sending: Sending<'_>) -> Transport {
         let Sending { ticket, part, asks, deadline } = sending;
+        let uses_one_shard = self.uses_one_shard();
         let Some(link) = self.links.for_sending(link) else {
             unreachable!("the link was just chosen")
         };
@@ -146,7 +155,7 @@ impl Network for ClientNetwork<'_> {
         let spent =
             if link.is_stream() { self.view.patience_ms.saturating_sub(left).max(0) } else { 0 };
         let carries_requests = matches!(part.lane, Lane::Shared | Lane::Private);
-        link.want_sequence(self.view.topology.is_one_shard && carries_requests);
+        link.want_sequence(uses_one_shard && carries_requests);
         link.send((self.token, ticket), part, asks, self.turn.now.saturating_add(-spent));
         self.state.uses_plain_links |= !link.is_stream() && part.lane != Lane::Urgent;
         link.transport()

@@ -8,7 +8,7 @@ use larder_commands::{Args, CommandError, Flags, Group};
 use larder_engine::registry::Entry;
 use larder_forward::join::Plan;
 use larder_forward::line::Caller;
-use larder_forward::plan::Planner;
+use larder_forward::plan::{Planner, needs_one_shard};
 use larder_forward::request::{Request, Route};
 use larder_forward::transaction::{Watch, is_pipelined, only_publishes};
 use larder_protocol::Reply;
@@ -22,8 +22,8 @@ use crate::client::codec;
 use crate::client::connection::Client;
 use crate::client::session::PortRole;
 use crate::control::scripting::{Code, may_need_several_nodes};
-use crate::dispatch::forwarding::publishes_here;
-use crate::dispatch::forwarding::requests_of;
+use crate::dispatch::forwarding::{lacks_session_shard, publishes_here, requests_of};
+use crate::dispatch::multi_slot;
 use crate::dispatch::queue::{self, words_of};
 use crate::server::Server;
 use crate::server::leaving::forget_watches;
@@ -62,19 +62,21 @@ impl Forwarder {
             server.cluster.is_open_to(session.port, slot.get())
                 && (runs_script || pending.is_busy_with(slot))
         };
+        let keyspace = &server.node.engine.keyspace;
+        let is_unsharded = keyspace.is_unsharded(session.db);
         let overtakes = |slot: Slot| is_early(slot, entry.runs_scripts);
         let (row, watches) = (entry.command, session.watches.changed.is_some());
         let is_queued = !row.rules.has(Special::NotQueued);
         // Requests without keys then follow the others on one stream. The view may not show yet that this node was promoted.
         let forwards_all = || {
-            self.view.topology.is_one_shard
+            (self.view.topology.is_one_shard || is_unsharded)
                 && session.port != PortRole::Reader
-                && server.cluster.table().own_slots.is_empty()
+                && lacks_session_shard(server, session)
         };
         match &session.multi {
             Some(multi) if entry.is_exec && !watches => {
                 let words = words_of(multi);
-                let requests = requests_of(&server.node.engine, &words);
+                let requests = requests_of(&server.node.engine, session, &words);
                 let runs_script = requests.iter().any(Request::runs_script);
                 let leaves = || match only_publishes(&requests) {
                     true => !publishes_here(server),
@@ -101,13 +103,15 @@ impl Forwarder {
             }
             None => {}
         }
-        match at.and_then(|at| Slot::new(at.slot)) {
+        match at.and_then(|at| Slot::new(at.slot & keyspace.routing_mask(session.db))) {
             Some(slot) if entry.one_key && !entry.command.flags.has(Flags::BLOCKING) => {
                 overtakes(slot)
             }
             _ => {
-                let request = Request::new(entry.command, args);
-                !(request.is_pipelined() || request.is_pipelined_in_one_shard() && forwards_all())
+                let request = Request::new(entry.command, args, is_unsharded);
+                let follows = request.is_pipelined_in_one_shard()
+                    && (self.view.topology.is_one_shard || request.is_for_home());
+                !(request.is_pipelined() || follows && forwards_all())
                     || request.slots().any(overtakes)
             }
         }
@@ -133,7 +137,9 @@ impl Forwarder {
         {
             return Taken::NotYet;
         }
+        let is_unsharded = turn.server.node.engine.keyspace.is_unsharded(session.db);
         let planner = Planner {
+            is_unsharded,
             topology: &self.view.topology,
             options: self.view.options(),
             scripts: &Known { server: turn.server, view: &self.view },
@@ -143,7 +149,7 @@ impl Forwarder {
             random,
         };
         let mut deadline = self.view.deadline(turn.now);
-        let request = || Request::new(entry.command, args);
+        let request = || Request::new(entry.command, args, is_unsharded);
         let planned = match entry.command.rules.forwarding {
             _ if entry.is_exec => plan_transaction(turn.server, &planner, client),
             Forwarding::Search(form) => {
@@ -194,6 +200,9 @@ impl Forwarder {
             }
             Err(error) => {
                 stats.errors += 1;
+                if needs_one_shard(&error) {
+                    multi_slot::note_refusal(turn.server, session, entry.command.name);
+                }
                 turn.server.count_error(&String::from_utf8_lossy(error.as_bytes()));
                 codec::write_error(session, &error);
                 Taken::Answered
@@ -208,8 +217,13 @@ impl Forwarder {
 /// Whether a client's transaction is not pipelined with several shards.
 fn runs_alone(server: &Server, client: &Client) -> bool {
     let words = client.session.multi.as_ref().map(words_of).unwrap_or_default();
-    let requests = requests_of(&server.node.engine, &words);
+    let requests = requests_of(&server.node.engine, &client.session, &words);
     let mut slots = requests.iter().flat_map(Request::slots);
+    if server.node.engine.keyspace.is_unsharded(client.session.db)
+        && requests.iter().flat_map(Request::slots).all(|slot| slot == Slot::HOME)
+    {
+        return false;
+    }
     !is_pipelined(&requests) || slots.next().is_some_and(|first| slots.any(|slot| slot != first))
 }
 
@@ -247,7 +261,9 @@ fn plan_transaction(
         unreachable!("only an open transaction is forwarded")
     };
     let (remote, watches) = (connection.forwarding.watch.as_deref(), &session.watches);
-    let mut slots: Vec<Slot> = watches.keys.keys().map(|(_, key)| Slot::of_key(key)).collect();
+    let keyspace = &server.node.engine.keyspace;
+    let mut slots: Vec<Slot> =
+        watches.keys.keys().map(|(db, key)| keyspace.routing_slot_of(*db, key)).collect();
     slots.extend(remote.iter().flat_map(|watch| &watch.slots));
     let is_lost = watches.changed.as_ref().is_some_and(|changed| changed.load(Ordering::Acquire));
     let place = match remote.map(|watch| watch.places.as_slice()) {
@@ -259,7 +275,7 @@ fn plan_transaction(
         return Err(queue::BROKEN);
     }
     let words = words_of(&multi);
-    let requests = requests_of(&server.node.engine, &words);
+    let requests = requests_of(&server.node.engine, session, &words);
     let wide_scripts = requests.iter().filter(|request| learn_script(server, request)).count();
     let mut plan = planner.transaction(&requests, Watch { slots: &slots, place })?;
     if let Some(plan) = plan.as_mut().filter(|_| wide_scripts > 0) {

@@ -17,6 +17,7 @@ use super::Turn;
 use crate::client::connection::Client;
 use crate::control::search::parts::{PART, PURGE, Task, split_summary};
 use crate::control::search::{UNKNOWN_INDEX, cursors, definitions, queries};
+use crate::search::INDEXED;
 use crate::search::cursors::{Opening, may_hold};
 use crate::search::{LiveIndex, stored};
 use crate::server::held_settings::indexes;
@@ -79,7 +80,11 @@ pub fn plan(
             let Some(index) = index.filter(|_| deletes) else { return planner.request(request) };
             indexes::check_members(turn.server)?;
             let words = [args.at(0), args.at(1), b"KEEPDOCS"];
-            let last = planner.request(&Request::new(request.row, Args::new(&words)))?;
+            let last = planner.request(&Request::new(
+                request.row,
+                Args::new(&words),
+                planner.is_unsharded,
+            ))?;
             (index, PURGE, Task::Purge, Ending::Then(Box::new(last)))
         }
     };
@@ -95,7 +100,8 @@ pub fn plan(
             [b"DIALECT".to_vec(), dialect.to_string().into_bytes()],
         );
     }
-    let mut plan = Plan::gather(command, Needs::Search, words, ending, planner.topology);
+    let shards = (planner.topology, turn.server.node.engine.keyspace.is_unsharded(INDEXED));
+    let mut plan = Plan::gather(command, Needs::Search, words, ending, shards);
     if *deadline < usual_deadline {
         plan.note_own_timeout();
     }

@@ -30,7 +30,9 @@ pub fn draw(engine: &Engine) -> Sample {
     // Each key earns `SAMPLE_MAX` credits, and a place in the sample costs `price`.
     let price = population.max(SAMPLE_MAX);
     for db in databases {
-        for slot in keyspace.occupied_slots(db).into_iter().filter(|it| !keyspace.is_hidden(*it)) {
+        for slot in
+            keyspace.occupied_slots(db).into_iter().filter(|it| !keyspace.is_hidden(db, *it))
+        {
             let Some(slot) = Slot::new(slot).filter(|_| keyspace.is_free_soon(db, slot)) else {
                 continue;
             };

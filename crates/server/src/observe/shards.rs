@@ -1,5 +1,6 @@
 //! The metrics by which the tools compare shards, and judge what another number of shards would do. They are absent outside a cluster.
 
+use larder_base::DatabaseSet;
 use larder_store::eviction::estimate::SIZES;
 use larder_store::eviction::recent::{Rates, Recent};
 
@@ -24,8 +25,22 @@ fn flag(s: &Snapshot<'_>, is_set: bool) -> Value {
     if s.server.cluster.is_on() { Value::flag(is_set) } else { Absent }
 }
 
+fn listed(databases: DatabaseSet) -> Value {
+    if databases.is_empty() { Absent } else { Text(databases.to_string()) }
+}
+
 /// They are part of `INFO cluster`.
 pub const TRAFFIC: &[Metric] = &[
+    Metric::text(
+        "unsharded_databases",
+        "The databases that stay whole on the shard of slot 0, if there are any.",
+        |s| listed(s.server.node.engine.keyspace.unsharded()),
+    ),
+    Metric::text(
+        "closed_databases",
+        "The databases that take no writes while they change between sharded and unsharded.",
+        |s| listed(*s.server.cluster.closed_databases.lock()),
+    ),
     Metric::gauge(
         "cluster_resizing",
         Flag,
@@ -35,7 +50,7 @@ pub const TRAFFIC: &[Metric] = &[
     Metric::gauge(
         "crossslot_errors_steady",
         Flag,
-        "Whether this node has kept answering CROSSSLOT lately.",
+        "Whether this node has kept refusing keys of several slots lately.",
         |s| flag(s, s.server.node.key_stats.cross_slot.has_steady_errors(uptime_ms())),
     ),
     Metric::gauge("recent_reads_per_sec", PerSecond, "Recent reads of keys.", |s| {

@@ -63,6 +63,7 @@ impl Surveyor {
             persistent: evicts(server)
                 && engine.settings.eviction.is_some_and(|it| it.volatile_only),
             expendable: engine.settings.expendable.clone(),
+            unsharded: engine.keyspace.unsharded(),
         };
         if exempt != self.exempt {
             (self.walk, self.exempt) = (Some(Census::default()), exempt);
@@ -166,5 +167,14 @@ pub const UNEVICTABLE: &[Metric] = &[
         Bytes,
         "The size of the keys that are exempt from eviction and have a TTL.",
         |s| Count(totals(s.server).volatile_bytes),
+    ),
+    Metric::gauge(
+        "unsharded_data",
+        Bytes,
+        "The size of the keys in unsharded databases, in memory and in the storage tier, as last counted.",
+        |s| match s.server.node.engine.keyspace.unsharded().is_empty() {
+            true => Absent,
+            false => Count(totals(s.server).unsharded_bytes),
+        },
     ),
 ];

@@ -88,6 +88,9 @@ fn check_fitness(server: &dyn RegionHost, settings: &Settings) -> Result<(), Str
             return Err(format!("the replica {host}:{port} is not Larder, which regions need"));
         }
     }
+    if !server.engine().keyspace.unsharded().is_empty() {
+        return Err("a cluster with unsharded databases cannot be a region".to_owned());
+    }
     let table = server.cluster().table();
     let is_moving = !table.migrating.is_empty() || !table.importing.is_empty();
     if is_moving || !table.imports.is_empty() {

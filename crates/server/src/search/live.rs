@@ -242,7 +242,7 @@ impl LiveIndex {
         };
         let Some(mut scan) = scan else { return Progress::Barred };
         // The keys of a hidden slot cannot be listed. It stays in the set until it is shown.
-        let is_visible = |slot: &Slot| !server.engine().keyspace.is_hidden(slot.get());
+        let is_visible = |slot: &Slot| !server.engine().keyspace.is_hidden(INDEXED, slot.get());
         let begun = scan.position.filter(|(slot, _)| is_visible(slot));
         let first = || scan.left.iter().find(is_visible).map(|slot| (slot, u64::from(slot.get())));
         let takes_more = scan.cold.len() < COLD_KEYS && scan.cold_bytes < COLD_BYTES;
@@ -294,7 +294,7 @@ impl LiveIndex {
             }
         }
         scan.position = Some((slot, next)).filter(|_| next != 0);
-        if next == 0 && !node.engine.keyspace.is_hidden(slot.get()) {
+        if next == 0 && !node.engine.keyspace.is_hidden(INDEXED, slot.get()) {
             scan.left.remove(slot);
         }
         Progress::Partial

@@ -13,7 +13,7 @@ use larder_cluster::routing::RoutingTable;
 use larder_commands::Args;
 use larder_engine::journal::Mode;
 use larder_engine::reporting::Ready;
-use larder_settings::{Machine, NodeName, Peer, Summary, View};
+use larder_settings::{Machine, NodeName, Peer, Standing, Summary, View};
 
 use super::Server;
 use super::held_settings::Input;
@@ -208,6 +208,14 @@ impl ClusterHost for Server {
 
     fn myself(&self) -> Option<Arc<dyn ClusterHost>> {
         Server::myself(self).map(|server| server as _)
+    }
+
+    fn has_compared_settings(&self) -> bool {
+        matches!(self.held_settings().access().standing, Standing::Unused | Standing::Current)
+    }
+
+    fn member_with_other_settings(&self) -> Option<NodeName> {
+        self.held_settings().member_with_other_map(false)
     }
 
     fn first_settings_summary(&self) -> Summary {

@@ -40,7 +40,9 @@ impl Server {
         let (kept, begun, before) =
             (&self.node.engine.regions.kept_slots, Instant::now(), stats.expired);
         // The keys of a hidden slot are still those of the node that it comes from.
-        for slot in kept.iter().filter(|slot| !self.node.engine.keyspace.is_hidden(*slot)) {
+        for slot in
+            kept.iter().filter(|slot| !self.node.engine.keyspace.is_hidden(DbIndex(0), *slot))
+        {
             let mut view =
                 self.node.engine.keyspace.view_none(&self.node.engine.settings, DbIndex(0), now);
             view.lock_free(&[slot]);

@@ -28,7 +28,9 @@ impl Features {
             Feature {
                 is_used: |server| {
                     let settings = &server.node.engine.settings;
-                    settings.kept.is_some() || settings.eviction.is_some()
+                    settings.kept.is_some()
+                        || settings.eviction.is_some()
+                        || !server.node.engine.keyspace.unsharded().is_empty()
                 },
                 start: unevictable::start,
             },

@@ -83,7 +83,7 @@ impl Worker {
                 bound_scan(
                     &self.server,
                     &mut client.session,
-                    &Request::new(entry.command, args),
+                    &Request::new(entry.command, args, false),
                     start,
                 );
             }
@@ -268,7 +268,8 @@ fn bound_scan(server: &Server, session: &mut Session, request: &Request<'_>, sta
         return;
     }
     let reply = session.out.get(start..).unwrap_or_default();
-    let serves = |slot: Slot| server.cluster.is_open(slot.get());
+    let mask = server.node.engine.keyspace.routing_mask(session.db);
+    let serves = |slot: Slot| server.cluster.is_open(slot.get() & mask);
     if let Some(bounded) = scan::bounded(reply, request.args.at(1), &serves) {
         session.out.truncate(start);
         session.out.extend_from_slice(&bounded);

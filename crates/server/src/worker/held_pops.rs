@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use larder_base::Slot;
 use larder_commands::rules::Undo;
 use parking_lot::MutexGuard;
 
@@ -75,9 +74,9 @@ impl Worker {
 
     /// Whether this node may put the element back. If not, sending it is its only chance.
     fn still_owns(&self, waiter: &Waiter) -> bool {
-        let cluster = &self.server.cluster;
-        cluster.is_before_deadline(self.now)
-            && waiter.keys.iter().all(|key| cluster.is_open(Slot::of_key(key).get()))
+        let (cluster, keyspace) = (&self.server.cluster, &self.server.node.engine.keyspace);
+        let mut slots = waiter.keys.iter().map(|key| keyspace.routing_slot_of(waiter.db, key));
+        cluster.is_before_deadline(self.now) && slots.all(|slot| cluster.is_open(slot.get()))
     }
 
     fn undo_pop(&mut self, state: &mut MutexGuard<'_, WorkerState>, held: HeldPop) {

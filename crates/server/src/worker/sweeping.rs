@@ -161,7 +161,7 @@ impl Pass {
         let due = keyspace.due_from(db, self.slot, self.due.cut());
         self.next.clear();
         // What is due in a hidden slot is for the node to say that the slot comes from.
-        let is_mine = |slot: &u16| self.shares.has_slot(*slot) && !keyspace.is_hidden(*slot);
+        let is_mine = |slot: &u16| self.shares.has_slot(*slot) && !keyspace.is_hidden(db, *slot);
         self.next.extend(due.filter(is_mine).take(SWEPT_TOGETHER));
         for slot in &self.next {
             keyspace.prefetch_head(db, *slot);

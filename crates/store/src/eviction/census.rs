@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use larder_base::DatabaseSet;
+
 use super::sampling::Held;
 use super::walk::Walk;
 use crate::expendable::Expendable;
@@ -32,6 +34,8 @@ pub struct KeptTotals {
     pub expendable_keys: u64,
     /// The [`Expendable::fingerprint`] of the rules by which those were counted.
     pub expendable_rules: Option<u64>,
+    /// The bytes of all keys in unsharded databases, whether or not they can be evicted.
+    pub unsharded_bytes: u64,
 }
 
 impl KeptTotals {
@@ -50,6 +54,8 @@ pub struct Exempt {
     pub persistent: bool,
     /// The exceptions among those.
     pub expendable: Option<Arc<Expendable>>,
+    /// The databases whose keys cannot move to another shard.
+    pub unsharded: DatabaseSet,
 }
 
 /// A walk in progress.
@@ -68,6 +74,7 @@ impl Census {
         let wanted: Vec<DbIndex> = databases
             .filter(|db| {
                 kept.is_some_and(|kept| kept.has_some_of(db.0))
+                    || exempt.unsharded.contains(db.0)
                     || (exempt.persistent && keyspace.len(*db) > keyspace.volatile_len(*db))
             })
             .collect();
@@ -82,6 +89,9 @@ impl Census {
             read += buckets.len().max(1);
             data.table.prefetch_heads(buckets.clone(), false);
             data.table.sample(buckets, false, |record, _| {
+                if exempt.unsharded.contains(db.0) {
+                    totals.unsharded_bytes += Held::footprint(record) as u64;
+                }
                 if kept.is_some_and(|kept| kept.has(db.0, record.key())) {
                     let bytes = Held::footprint(record) as u64;
                     let volatile = u64::from(record.deadline().is_some());

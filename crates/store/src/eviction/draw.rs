@@ -114,9 +114,9 @@ impl<'a> Draw<'a> {
     /// A slot with more than so many keys that is held for long. Without its keys, the samples would be no fair choice.
     pub fn held_giant(&mut self, giants: &Giants, keys_min: usize) -> Option<u16> {
         let large = giants.dominant.iter().filter(|(_, keys)| *keys > keys_min);
-        large
-            .map(|(slot, _)| *slot)
-            .find(|slot| !self.choice.keyspace.is_hidden(*slot) && self.lock(*slot).is_none())
+        large.map(|(slot, _)| *slot).find(|slot| {
+            !self.choice.keyspace.is_hidden(self.db, *slot) && self.lock(*slot).is_none()
+        })
     }
 
     /// Adds one of the adaptive policy's large keys. Returns `None` if it is gone, and no bytes if it cannot be evicted now.
@@ -230,13 +230,14 @@ impl<'a> Draw<'a> {
     /// Another server still sends the changes of a hidden key. If it were evicted, it would come back with a part of its value.
     fn try_lock(&self, slot: u16) -> Option<SlotGuard<'a>> {
         let keyspace = self.choice.keyspace;
-        if keyspace.is_hidden(slot) { None } else { keyspace.try_lock(self.db, slot) }
+        if keyspace.is_hidden(self.db, slot) { None } else { keyspace.try_lock(self.db, slot) }
     }
 
     /// As [`Draw::try_lock`], but it waits for a short command.
     pub fn lock(&mut self, slot: u16) -> Option<SlotGuard<'a>> {
         let Choice { keyspace, now, .. } = *self.choice;
-        let place = keyspace.slot_for_command(self.db, slot).filter(|_| !keyspace.is_hidden(slot));
+        let place =
+            keyspace.slot_for_command(self.db, slot).filter(|_| !keyspace.is_hidden(self.db, slot));
         self.patience.lock(place?, now)
     }
 }

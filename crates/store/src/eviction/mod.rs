@@ -382,7 +382,7 @@ impl Choice<'_> {
             true => record.eviction_bits() == bits,
             false => self.score(record, moment).is_none_or(|now| now >= least),
         };
-        (is_due && self.may_take(db, record) && !self.keyspace.is_hidden(slot)).then(|| {
+        (is_due && self.may_take(db, record) && !self.keyspace.is_hidden(db, slot)).then(|| {
             let at = Located { slot, hash: self.keyspace.hasher().hash(record.key()) };
             if is_adaptive && let Some(address) = moment.adaptive.ghost_address(at.hash) {
                 crate::table::prefetch(address);

@@ -86,7 +86,7 @@ impl View<'_> {
             if data.table.len() > BRIEF_KEYS_MAX {
                 lock::mark_as_long(&data);
             }
-            for record in data.table.iter().take_while(|_| !keyspace.is_hidden(slot)) {
+            for record in data.table.iter().take_while(|_| !keyspace.is_hidden(db, slot)) {
                 if matches(pattern, record.key()) && !is_due(record, gone_by) {
                     names.extend_from_slice(record.key());
                     lengths.push(record.key().len());
@@ -105,7 +105,7 @@ impl View<'_> {
             }
         }
         for (key, exists) in changed.iter() {
-            if *exists && !keyspace.is_hidden(Slot::of_key(key).get()) {
+            if *exists && !keyspace.is_hidden(db, Slot::of_key(key).get()) {
                 visit(key);
             }
         }

@@ -63,7 +63,7 @@ impl View<'_> {
     fn note_birth(&self, at: Located, record: RecordRef<'_>) -> Option<u32> {
         let (eviction, keyspace) = (self.policy_for(record)?, self.keyspace);
         // A key that arrives with its slot is not new. As a birth, it would age the resident keys but not those that follow it.
-        if keyspace.is_hidden(at.slot) {
+        if keyspace.is_hidden(self.db, at.slot) {
             return None;
         }
         let in_scope = || eviction.databases(keyspace, self.settings).map(|(_, keys)| keys).sum();

@@ -42,7 +42,7 @@ impl View<'_> {
     pub fn for_each_key(&mut self, mut visit: impl FnMut(&[u8], RecordRef<'_>)) {
         let (db, now) = (self.db, self.gone_by());
         for slot in self.keyspace.occupied_slots(db) {
-            if self.keyspace.is_hidden(slot) {
+            if self.keyspace.is_hidden(self.db, slot) {
                 continue;
             }
             let Some(index) = self.guard(slot) else { continue };
@@ -98,7 +98,7 @@ impl View<'_> {
         };
         let mut gone: Vec<Vec<u8>> = Vec::new();
         loop {
-            if inner == 0 || self.keyspace.is_hidden(slot) {
+            if inner == 0 || self.keyspace.is_hidden(self.db, slot) {
                 inner = 0;
                 match self.keyspace.visible_from(db, slot).filter(|next| *next <= last) {
                     Some(next) => slot = next,
@@ -183,7 +183,7 @@ impl View<'_> {
     pub fn random_key(&mut self, rng: &mut Rng) -> Option<Vec<u8>> {
         for _ in 0..100 {
             let mut slot = self.keyspace.random_occupied(self.db, rng)?;
-            if self.keyspace.is_hidden(slot) {
+            if self.keyspace.is_hidden(self.db, slot) {
                 let next = self.keyspace.visible_from(self.db, slot);
                 slot = next.or_else(|| self.keyspace.visible_from(self.db, 0))?;
             }

@@ -122,7 +122,9 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         return Ok(());
     }
     let layout = server.run_id.get(..8).unwrap_or_default();
-    let last = only.unwrap_or_else(|| server.cluster.table().end_of_run(cursor.slot));
+    let is_whole = server.node.engine.keyspace.is_unsharded(call.session.db);
+    let last = only.or((0..).map_while(Slot::new).take_while(|_| is_whole).last());
+    let last = last.unwrap_or_else(|| server.cluster.table().end_of_run(cursor.slot));
     let position = if cursor.layout == layout.as_bytes() { cursor.position } else { 0 };
     let start = position << SLOT_BITS | u64::from(cursor.slot.get());
 

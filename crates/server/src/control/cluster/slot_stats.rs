@@ -74,7 +74,7 @@ pub(super) fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
 fn values(server: &Server, slot: Slot) -> [u64; 4] {
     let dbs = (0..server.node.engine.keyspace.databases()).filter_map(|db| u8::try_from(db).ok());
     let keys: usize = dbs
-        .map(|db| server.node.engine.keyspace.count_in_slot(larder_store::DbIndex(db), slot))
+        .map(|db| server.node.engine.keyspace.count_routed_to(larder_store::DbIndex(db), slot))
         .sum();
     let taken = server.node.key_stats.slots.of(slot);
     [keys as u64, taken.micros, taken.received, taken.sent]

@@ -90,6 +90,7 @@ fn flush_slot(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
         return Err(CommandError::text("ERR FLUSHSLOT is not allowed in transactions"));
     }
     let server = call.runner.server;
+    crate::cluster::databases::keep_home(server, slots.contains(Slot::HOME))?;
     crate::regions::setup::refuse_in_region(
         &server.node,
         "FLUSHSLOT",
@@ -158,6 +159,10 @@ fn sync_slots(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
         ["ACK", "SNAPSHOT-EOF", "REQUEST-PAUSE", "PAUSED", "REQUEST-FAILOVER", "FAILOVER-GRANTED"];
     if args.is(2, "ESTABLISH") {
         let import = slot_words::import_of(args)?;
+        crate::cluster::databases::keep_home(
+            call.runner.server,
+            import.slots.contains(Slot::HOME),
+        )?;
         let cluster = &call.runner.server.cluster;
         cluster.check_import(&import).map_err(|error| CommandError::new(format!("ERR {error}")))?;
         if call.in_exec || call.transaction.is_some() || call.postponed.is_some() {

@@ -10,7 +10,7 @@ use larder_commands::cost::LONG_NANOS;
 use larder_commands::rules::Special;
 use larder_commands::{Args, CommandError, Flags, Run};
 use larder_engine::request::{self, may_write};
-use larder_forward::topology::needs_several_nodes;
+use larder_forward::topology::{is_one_shard, may_stay_home, needs_several_nodes};
 use larder_heap::Provisional;
 use larder_protocol::Reply;
 use larder_script::Extent;
@@ -20,14 +20,14 @@ use super::Code;
 use super::busy_replies::BusyReplies;
 use super::memory::MemoryBudget;
 use crate::client::codec;
-use crate::client::rejection::{Rejection, Unserved};
+use crate::client::rejection::{Redirect, Rejection, Unserved};
 use crate::client::session::{PortRole, Via};
 use crate::client::view::ClientView;
 use crate::control::nested::{self, Locked, Part};
 use crate::dispatch::gates;
 use crate::dispatch::recorder::CompletedCommand;
 use crate::dispatch::runner::Call;
-use crate::dispatch::{multi_slot, rights, routing};
+use crate::dispatch::{databases, multi_slot, rights, routing};
 use crate::durability::record::{Copies, Transaction};
 use crate::node::functions;
 use crate::node::slow_scripts::{BUSY_WITH_SCRIPT, SlowScript};
@@ -144,6 +144,9 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         memory.receive(what.1.from(3).iter().map(|argument| argument.len() + 6).sum());
         let takes_any_keys =
             server.cluster.is_on() && routing::takes_any_keys(server, call.session);
+        let relies_on_one_shard =
+            takes_any_keys && multi_slot::relies_on_one_shard(server, call.session);
+        let db = call.session.db;
         let keeps_to_slot = server.cluster.is_on() && !crosses && !takes_any_keys;
         ScriptHost {
             call,
@@ -151,10 +154,10 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             is_own,
             is_read_only: is_read_only || flags.has(ScriptFlags::NO_WRITES),
             is_short,
-            slot: (has_keys && (keeps_to_slot || takes_any_keys))
-                .then(|| server.node.engine.keyspace.locate(declared).slot),
+            slot: (has_keys && (keeps_to_slot || relies_on_one_shard))
+                .then(|| server.node.engine.keyspace.routing_slot_of(db, declared).get()),
             keeps_to_slot,
-            needs_no_other_slot: takes_any_keys,
+            needs_no_other_slot: relies_on_one_shard,
             has_written: false,
             is_long_explorer: false,
             has_used_keys: false,
@@ -275,11 +278,16 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         if !server.cluster.is_on() {
             return Ok(());
         }
-        if session.via != Via::Direct && request.keys.is_empty() {
-            let route = request.entry.command.row(request.args).rules.route;
-            if needs_several_nodes(route, &server.cluster.table()) {
-                return Err(partial_refusal(request));
-            }
+        databases::check(server, session, request, true)?;
+        let (keyspace, row) =
+            (&server.node.engine.keyspace, request.entry.command.row(request.args));
+        if session.via != Via::Direct
+            && request.keys.is_empty()
+            && !(keyspace.is_unsharded(session.db) && may_stay_home(row))
+            && needs_several_nodes(row.rules.route, &server.cluster.table())
+        {
+            let refusal = partial_refusal(request);
+            return Err(if may_stay_home(row) { self.with_cure(refusal) } else { refusal });
         }
         match routing::of_request(server, session, request, self.call.runner.now, true) {
             Ok(_) => {}
@@ -288,21 +296,50 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             Err(Rejection::Unserved(Unserved::Down | Unserved::DownForWrites))
                 if self.has_written
                     && self.has_used_keys
-                    && routing::has_own_keys(server, request) => {}
+                    && routing::has_own_keys(server, session.db, request) => {}
+            Err(
+                rejection @ (Rejection::Unserved(Unserved::CrossSlot)
+                | Rejection::Elsewhere(Redirect::Moved(..))),
+            ) => return Err(self.with_cure(cluster_refusal(&rejection, request))),
             Err(rejection) => return Err(cluster_refusal(&rejection, request)),
         }
         self.has_used_keys |= !request.keys.is_empty();
-        if self.needs_no_other_slot && request.keys.iter().any(|key| Some(key.at.slot) != self.slot)
+        if self.needs_no_other_slot
+            && (request.keys.iter().any(|key| Some(key.at.slot) != self.slot)
+                || multi_slot::covers_database(row))
         {
             self.needs_no_other_slot = false;
             multi_slot::note_script(server, session, self.what.1);
         }
         for key in request.keys.iter().filter(|_| self.keeps_to_slot) {
-            if *self.slot.get_or_insert(key.at.slot) != key.at.slot {
-                return Err(CROSS_SLOT);
+            let slot = key.at.slot & keyspace.routing_mask(session.db);
+            if *self.slot.get_or_insert(slot) != slot {
+                return Err(self.with_cure(CROSS_SLOT));
             }
         }
         Ok(())
+    }
+
+    /// Counts a refusal that several shards have caused. A client that sees one server also learns of the cure.
+    #[cold]
+    fn with_cure(&self, refusal: CommandError) -> CommandError {
+        let (server, session) = (self.call.runner.server, &*self.call.session);
+        if server.node.engine.keyspace.is_unsharded(session.db)
+            || is_one_shard(&server.cluster.table())
+        {
+            return refusal;
+        }
+        let script = server.node.engine.registry.find(self.what.1.at(0));
+        multi_slot::note_refusal(server, session, script.map_or("eval", |it| it.command.name));
+        if session.via == Via::Direct {
+            return refusal;
+        }
+        let text = String::from_utf8_lossy(refusal.as_bytes());
+        CommandError::new(format!(
+            "{}. {}.",
+            text.trim_end_matches('.'),
+            larder_base::databases::CURE
+        ))
     }
 
     /// What other clients see of the script.

@@ -101,7 +101,7 @@ fn change(
     }
     if let Change::Drop { name, deletes_keys: true } = change
         && let Some(index) = server.search.find(name)
-        && !(all_slots::has_all_keys(call, args)? && delete_keys(call, &index)?)
+        && !(all_slots::has_all_keys(call, INDEXED, args)? && delete_keys(call, &index)?)
     {
         return Ok(());
     }
@@ -181,8 +181,9 @@ fn unlink(call: &mut Call<'_, '_, '_>, keys: &[Vec<u8>]) -> Result<(), CommandEr
     let is_own = call.transaction.is_none();
     call.transaction.get_or_insert_with(|| Transaction::of(server.node.engine.effect_log()));
     let selected = std::mem::replace(&mut call.session.db, INDEXED);
-    let mut visible =
-        keys.iter().filter(|key| !server.node.engine.keyspace.is_hidden(Slot::of_key(key).get()));
+    let mut visible = keys
+        .iter()
+        .filter(|key| !server.node.engine.keyspace.is_hidden(INDEXED, Slot::of_key(key).get()));
     let result = visible.try_for_each(|key| {
         with_unlink(call, key, |call, request| {
             check_rights(call, request)?;

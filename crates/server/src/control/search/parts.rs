@@ -17,8 +17,9 @@ use super::definitions::delete_keys;
 use super::queries::{no_such_index, result_bytes_max, run_local};
 use super::{SEARCH, visible_summary};
 use crate::cluster::judge::TRY_AGAIN;
-use crate::control::all_slots::{answer_part, read_part, reply};
+use crate::control::all_slots::{answer_part, cover, read_part, reply};
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::search::INDEXED;
 use crate::server::Server;
 use crate::server::held_settings::indexes;
 
@@ -110,7 +111,7 @@ fn answer(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
     // Work in several turns is judged before each, and starts over if its slots have changed.
     let coverage = match indexes::version(server, args.at(4)) < args.i64(5)?.unsigned_abs() {
         true => Err(TRY_AGAIN),
-        false => server.cluster.cover(step, asked, call.runner.now),
+        false => cover(call, INDEXED, step, asked),
     };
     answer_part(call, coverage, |call, slots| resume(call, (step, task), args, slots))
 }

@@ -74,7 +74,7 @@ pub(super) fn answer(
     kind: Kind,
     args: Args<'_>,
 ) -> Result<(), CommandError> {
-    if !all_slots::has_all_keys(call, args)? {
+    if !all_slots::has_all_keys(call, INDEXED, args)? {
         return Ok(());
     }
     match run_local(call, kind, args.at(1), args.from(1), None)? {
@@ -161,7 +161,7 @@ pub fn run_local(
     let rights = KeyRights::of(call, kind, words.at(0));
     let allows = |slot: Slot, key: &[u8]| {
         slots.is_none_or(|slots| slots.contains(slot))
-            && !server.node.engine.keyspace.is_hidden(slot.get())
+            && !server.node.engine.keyspace.is_hidden(INDEXED, slot.get())
             && rights.allow(key)
     };
     let resumed = Instant::now();

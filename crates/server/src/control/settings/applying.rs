@@ -11,7 +11,7 @@ use crate::client::session::Session;
 use crate::control::{config, user_changes};
 use crate::node::client_slots::Others;
 use crate::server::held_settings::start::names_for_log;
-use crate::server::held_settings::{State, conflicts, indexes, options, users};
+use crate::server::held_settings::{State, conflicts, databases, indexes, options, users};
 use crate::server::{Server, client_limits};
 use crate::system::log::notice;
 
@@ -27,8 +27,8 @@ pub fn apply(server: &Server, map: &Map, mut keys: BTreeSet<Key>, is_first: bool
     let before = held.state();
     let stored = Stored { map: map.clone(), ..before.stored.clone() };
     let mut state = State { stored, refused: before.refused.clone() };
-    // Indexes lock nobody out, so a node that ignores its settings still has them.
-    keys.retain(|key| key.kind == Kind::INDEX || !held.is_ignored());
+    // Indexes and databases lock nobody out, so a node that ignores its settings still has them.
+    keys.retain(|key| key.kind == Kind::INDEX || key.kind == Kind::DATABASE || !held.is_ignored());
     if keys.is_empty() {
         return held.set_state(state);
     }
@@ -53,6 +53,9 @@ pub fn apply(server: &Server, map: &Map, mut keys: BTreeSet<Key>, is_first: bool
         enact_users(server, others, all, is_first);
         if keys.iter().any(|key| key.kind == Kind::INDEX) {
             indexes::install(server, &mut state);
+        }
+        if keys.iter().any(|key| key.kind == Kind::DATABASE) {
+            databases::install(server, others, &mut state);
         }
         held.set_state(state);
     });

@@ -14,13 +14,13 @@ use super::lockout::{self, Login, Setup};
 use crate::config::options::{Kind as OptionKind, row};
 use crate::control::config::check_here;
 use crate::server::Server;
-use crate::server::held_settings::{Caller, conflicts, options, users};
+use crate::server::held_settings::{Caller, conflicts, databases, options, users};
 use crate::server::users::defaults;
 use crate::telemetry::change_log::shown_rules;
 use crate::telemetry::commandlog::shortened_argument;
 
 const SYNTAX: CommandError = CommandError::text(
-    "ERR Each change is USER name count rule..., DELUSER name, UNSETUSER name, OPTION name value, UNSET name or LIMITS name text",
+    "ERR Each change is USER name count rule..., DELUSER name, UNSETUSER name, OPTION name value, UNSET name, LIMITS name text or DATABASE number mode",
 );
 
 /// One change of a request.
@@ -30,6 +30,7 @@ pub enum Change<'a> {
     UnsetUser { name: &'a [u8] },
     Option { name: &'a [u8], value: Option<&'a [u8]> },
     Limits { name: &'a [u8], text: &'a [u8] },
+    Database { name: &'a [u8], mode: &'a [u8] },
 }
 
 impl Change<'_> {
@@ -49,6 +50,9 @@ impl Change<'_> {
             },
             Change::Limits { name, text } => {
                 format!("set {} to {}", Kind::LIMITS.key(name), shown(text))
+            }
+            Change::Database { name, mode } => {
+                format!("made {} {}", Kind::DATABASE.key(name), shown(mode))
             }
         }
     }
@@ -79,6 +83,7 @@ pub fn parse(args: Args<'_>) -> Result<Vec<Change<'_>>, CommandError> {
             }
             [_, name, tail @ ..] if is("UNSET") => (Change::Option { name, value: None }, tail),
             [_, name, text, tail @ ..] if is("LIMITS") => (Change::Limits { name, text }, tail),
+            [_, name, mode, tail @ ..] if is("DATABASE") => (Change::Database { name, mode }, tail),
             _ => return Err(SYNTAX),
         };
         changes.push(change);
@@ -197,6 +202,10 @@ impl Draft<'_> {
                 }
             }
             Change::Option { name, value } => self.set_option(name, value)?,
+            Change::Database { name, mode } => {
+                let (key, value) = databases::edit(self.server, self.map, name, mode)?;
+                self.values.insert(key, value);
+            }
             Change::Limits { name, text } => {
                 let text = options::parse_limits(text)?.to_string().into_bytes();
                 self.values.insert(Kind::LIMITS.key(name), Some(text).filter(|it| !it.is_empty()));

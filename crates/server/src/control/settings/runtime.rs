@@ -24,7 +24,9 @@ use super::{BUSY, applying, changes};
 use crate::blocking::Waiter;
 use crate::config::rewrite::replace_file;
 use crate::node::worker_messages::WorkerMessage;
-use crate::server::held_settings::{Caller, Input, NO_SECRET, News, Request, State, indexes};
+use crate::server::held_settings::{
+    Caller, Input, NO_SECRET, News, Request, State, databases, indexes,
+};
 use crate::server::{Server, shutdown};
 use crate::system::clock::{now, uptime};
 use crate::system::log::{notice, warning};
@@ -144,6 +146,11 @@ impl Runtime {
             self.is_resetting = true;
             machine.reset(self);
             self.is_resetting = false;
+            if server.node.engine.restrictions.has_any([Restriction::Unsharded]) {
+                // The requests of the last clients still need the list.
+                shutdown::await_drain(&server);
+                databases::discard(&server);
+            }
         }
         machine.advance(self, clock());
         if let Some(input) = news.input {

@@ -103,7 +103,9 @@ pub fn find(server: &Server) -> Arc<[Conflict]> {
             held.origins().pinned.contains(key) && differs_from_start(server, map, key);
         let (cause, text) = match state.refused.get(key) {
             None if is_overridden => (Cause::CommandLine, overridden(key)),
-            Some(reason) if key.kind == Kind::INDEX => (Cause::Refused, refusal(key, reason)),
+            Some(reason) if key.kind == Kind::INDEX || key.kind == Kind::DATABASE => {
+                (Cause::Refused, refusal(key, reason))
+            }
             _ if is_in(server, &config, &users, map, key) => return None,
             Some(reason) => (Cause::Refused, refusal(key, reason)),
             None => (

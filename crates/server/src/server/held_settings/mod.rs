@@ -5,6 +5,7 @@
 //! [`users`] compute the result, [`start`] does so before the server opens, and [`conflicts`] lists the entries that are not in force.
 
 pub mod conflicts;
+pub mod databases;
 pub mod indexes;
 pub mod options;
 pub mod start;
@@ -20,7 +21,7 @@ use larder_base::limits::MIB;
 use larder_commands::rules::Special;
 use larder_commands::{Command, CommandError, Flags};
 use larder_engine::restrictions::{Restriction, Restrictions};
-use larder_settings::{Access, Key, NodeName, Peer, Policy, Secret, Standing, Stored, View};
+use larder_settings::{Access, Heard, Key, NodeName, Peer, Policy, Secret, Standing, Stored, View};
 use parking_lot::{Condvar, Mutex};
 
 use crate::blocking::Waiter;
@@ -251,6 +252,16 @@ impl HeldSettings {
     /// A member that cannot hold settings, if this node has heard from one.
     pub fn unsupported_member(&self) -> Option<NodeName> {
         self.inbox.lock().view.as_ref()?.unsupported_member()
+    }
+
+    /// A member that has heard of other settings than those in force here. With `counts_silent`, also one that does not answer.
+    pub fn member_with_other_map(&self, counts_silent: bool) -> Option<NodeName> {
+        let (state, inbox) = (self.state(), self.inbox.lock());
+        let view = inbox.view.as_ref()?;
+        let silent = view.others.iter().find(|member| counts_silent && !member.is_reachable);
+        let mut differing = view.members_without(&state.stored.map);
+        let differing = differing.find(|it| it.is_reachable && it.heard != Heard::Unsupported);
+        silent.or(differing).map(|member| member.name)
     }
 
     /// Takes over the bus's view of the cluster. If that shows settings to a node which has not compared yet, the node stops

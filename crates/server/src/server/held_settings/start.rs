@@ -10,7 +10,7 @@ use larder_acl::Users;
 use larder_engine::restrictions::Restriction;
 use larder_settings::{Access, Key, Kind, Policy, Secret, Standing, Stored};
 
-use super::{OPEN, Origins, State, conflicts, indexes, options, users};
+use super::{OPEN, Origins, State, conflicts, databases, indexes, options, users};
 use crate::config::rewrite::replace_file;
 use crate::config::{self, Config, RawConfig, StoredSettings};
 use crate::server::Server;
@@ -171,6 +171,7 @@ impl Starting {
         }
         *held.first.lock() = stored;
         indexes::install(server, &mut state);
+        databases::install_at_start(server, &mut state);
         held.set_state(state);
         conflicts::log(server, |_| true);
     }

@@ -1,0 +1,166 @@
+//! The unsharded databases as settings of a cluster. Each entry is named after a database's number, and holds its [`Mode`].
+//!
+//! A database changes its kind only while that changes the place of no key: with one shard, or while it is closed and empty. The
+//! list has a copy in nodes.conf, which holds for a database without an entry, as after the loss of the settings file.
+
+use larder_base::DatabaseSet;
+use larder_cluster::nodes_conf::NodesConf;
+use larder_settings::{Key, Kind, Map};
+use larder_store::DbIndex;
+
+use super::State;
+use crate::cluster::conf_file::ConfFile;
+use crate::cluster::databases::enact;
+use crate::node::client_slots::Others;
+use crate::server::Server;
+
+/// What an entry says about its database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Mode {
+    is_unsharded: bool,
+    is_closed: bool,
+}
+
+/// A deleted entry stands for the default mode.
+const MODES: [(&[u8], Mode); 3] = [
+    (b"unsharded", Mode { is_unsharded: true, is_closed: false }),
+    (b"unsharded closed", Mode { is_unsharded: true, is_closed: true }),
+    (b"sharded closed", Mode { is_unsharded: false, is_closed: true }),
+];
+
+impl Mode {
+    fn parse(value: Option<&[u8]>) -> Option<Mode> {
+        let Some(value) = value else { return Some(Mode::default()) };
+        MODES.iter().find(|(text, _)| *text == value).map(|(_, mode)| *mode)
+    }
+
+    fn value(self) -> Option<Vec<u8>> {
+        MODES.iter().find(|(_, mode)| *mode == self).map(|(text, _)| text.to_vec())
+    }
+}
+
+fn number(name: &[u8]) -> Option<u8> {
+    u8::try_from(larder_base::number::parse_u64(name)?).ok()
+}
+
+/// Puts the entries in force before the workers serve.
+pub fn install_at_start(server: &Server, state: &mut State) {
+    if server.cluster.is_on() {
+        let text = ConfFile::peek(server.node.config().cluster_config_file.as_ref());
+        // The bus refuses a file that cannot be read.
+        let conf = text.and_then(|text| NodesConf::parse(&text).ok()?);
+        install_over(server, None, state, conf.map(|it| it.unsharded).unwrap_or_default());
+    }
+}
+
+/// The same in the exclusive section.
+pub fn install(server: &Server, others: &mut Others<'_>, state: &mut State) {
+    if server.cluster.is_on() {
+        install_over(server, Some(others), state, server.node.engine.keyspace.unsharded());
+    }
+}
+
+fn install_over(
+    server: &Server,
+    others: Option<&mut Others<'_>>,
+    state: &mut State,
+    mut unsharded: DatabaseSet,
+) {
+    let mut closed = DatabaseSet::EMPTY;
+    for (key, entry) in state.stored.map.iter().filter(|(key, _)| key.kind == Kind::DATABASE) {
+        match number(&key.name).zip(Mode::parse(entry.value.as_deref())) {
+            Some((db, mode)) => {
+                unsharded.set(db, mode.is_unsharded);
+                closed.set(db, mode.is_closed);
+            }
+            None => _ = state.refused.insert(key.clone(), "It is of a later release".to_owned()),
+        }
+    }
+    enact(server, others, unsharded, closed);
+}
+
+/// Forgets the list, because the node has left its cluster.
+pub fn discard(server: &Server) {
+    server.node.exclusively_unless(&server.node.stopping, |others| {
+        enact(server, Some(others), DatabaseSet::EMPTY, DatabaseSet::EMPTY);
+    });
+}
+
+/// The entry after SETTINGS CHANGE DATABASE `name` `word`.
+///
+/// # Errors
+/// Why this node refuses the change.
+pub fn edit(
+    server: &Server,
+    map: &Map,
+    name: &[u8],
+    word: &[u8],
+) -> Result<(Key, Option<Vec<u8>>), String> {
+    let keyspace = &server.node.engine.keyspace;
+    if !server.cluster.is_on() {
+        return Err("Only a cluster has sharded and unsharded databases".to_owned());
+    }
+    let count = keyspace.databases();
+    let db = number(name).filter(|db| usize::from(*db) < count).ok_or_else(|| {
+        format!(
+            "This node has the databases 0 to {}. Name one, or raise cluster-databases",
+            count - 1
+        )
+    })?;
+    let key = Kind::DATABASE.key(db.to_string().as_bytes());
+    let is_unsharded = keyspace.is_unsharded(DbIndex(db));
+    let stored = map.get(&key).and_then(|entry| Mode::parse(entry.value.as_deref()));
+    let before = stored.unwrap_or(Mode { is_unsharded, is_closed: false });
+    let after = match word.to_ascii_lowercase().as_slice() {
+        b"unsharded" => Mode { is_unsharded: true, ..before },
+        b"sharded" => Mode { is_unsharded: false, ..before },
+        b"closed" => Mode { is_closed: true, ..before },
+        b"open" => Mode { is_closed: false, ..before },
+        _ => return Err("A database is UNSHARDED, SHARDED, CLOSED or OPEN".to_owned()),
+    };
+    if after.is_unsharded && !before.is_unsharded || after.is_closed && !before.is_closed {
+        check_support(server)?;
+    }
+    if after.is_unsharded != before.is_unsharded {
+        check_places(server, db, before)?;
+    }
+    Ok((key, after.value()))
+}
+
+fn check_support(server: &Server) -> Result<(), String> {
+    if server.node.engine.regions.is_on() {
+        return Err("A region cannot have unsharded databases".to_owned());
+    }
+    server.cluster.member_before_0_7(false).map_or(Ok(()), |id| {
+        Err(format!(
+            "The node {id} is not known to run Larder 0.7, which unsharded databases need. Start, upgrade or remove it"
+        ))
+    })
+}
+
+/// Refuses a change of kind that could leave a key on the wrong shard. The tool checks that the other shards are empty too.
+fn check_places(server: &Server, db: u8, before: Mode) -> Result<(), String> {
+    let table = server.cluster.table();
+    let is_settled = table.migrating.is_empty()
+        && table.importing.is_empty()
+        && table.imports.is_empty()
+        && server.cluster.slot_jobs.check_idle().is_ok();
+    if !is_settled {
+        return Err("Slots are moving. Try again when that has ended".to_owned());
+    }
+    if table.own_slots.len() == larder_base::Slot::COUNT {
+        return Ok(());
+    }
+    if !before.is_closed || !server.node.engine.keyspace.is_empty(DbIndex(db)) {
+        return Err(format!(
+            "Database {db} can change its kind only on the primary of a single shard, or while it is closed and empty. Use \
+             'larder cluster database'"
+        ));
+    }
+    server.held_settings().member_with_other_map(true).map_or(Ok(()), |id| {
+        Err(format!(
+            "The node {} is not known to have closed database {db}. Try again when it answers",
+            id.escape_ascii()
+        ))
+    })
+}
