@@ -2,8 +2,10 @@
 
 # Changing the values from here to `options` restarts no node.
 
-# With more than one shard, an atomic command on keys of several slots gets CROSSSLOT.
 shards: 1
+# The databases that stay whole on one shard, such as [0], for job queues and other programs that need that. Set it before a second
+# shard, because a later change needs the database empty. null leaves the cluster's list as it is.
+unshardedDatabases: null
 # Replicas of each shard. Failover needs one, and three nodes in all.
 replicas: 2
 # Acknowledges a write only when every in-sync replica has it.

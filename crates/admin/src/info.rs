@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use larder_cluster::layout::{Address, Kind, Memory, Node, Work};
+use larder_base::DatabaseSet;
+use larder_cluster::layout::{Address, Databases, Kind, Memory, Node, Work};
 use larder_cluster::replication::SyncState;
 
 /// The field that a node has only while a key group with `evict` widens its volatile policy.
@@ -226,6 +227,11 @@ impl Info {
         node.is_witness = self.is_witness();
         node.has_never_synced = self.has_never_synced();
         node.work = self.work();
+        node.databases = self.can_unshard().then(|| Databases {
+            unsharded: self.unsharded(),
+            closed: DatabaseSet::parse(self.text("closed_databases")).unwrap_or_default(),
+            unsharded_bytes: self.number("unsharded_data").unwrap_or(0),
+        });
         node.traffic = self.traffic();
         node.is_resizing = self.text("cluster_resizing") == "1";
         node.has_old_program = self.has_old_program();
@@ -234,12 +240,20 @@ impl Info {
 
     /// Releases before 0.6 do not notice that their file was replaced, so the version counts too.
     fn has_old_program(&self) -> bool {
-        let numbers = |version: &str| -> Vec<u64> {
-            version.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
-        };
-        let own = numbers(self.text("larder_version"));
+        let own = version_numbers(self.text("larder_version"));
         self.text("executable_replaced") == "1"
-            || !own.is_empty() && own < numbers(env!("CARGO_PKG_VERSION"))
+            || !own.is_empty() && own < version_numbers(env!("CARGO_PKG_VERSION"))
+    }
+
+    fn can_unshard(&self) -> bool {
+        self.text("cluster_enabled") == "1"
+            && version_numbers(self.text("larder_version")) >= vec![0, 7]
+    }
+
+    /// The databases whose keys are all routed by slot 0.
+    #[must_use]
+    pub fn unsharded(&self) -> DatabaseSet {
+        DatabaseSet::parse(self.text("unsharded_databases")).unwrap_or_default()
     }
 
     /// Its running loads, syncs, saves and slot moves.
@@ -364,6 +378,10 @@ impl Info {
             && !self.can_spill()
             && self.memory_limit().is_some_and(|limit| self.counted_memory() >= limit - limit / 100)
     }
+}
+
+fn version_numbers(version: &str) -> Vec<u64> {
+    version.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
 }
 
 /// The value of `name` in a line such as `ip=10.0.0.1,port=6379`.

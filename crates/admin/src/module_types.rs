@@ -1,7 +1,6 @@
 //! Finds the nodes that cannot read the JSON documents or Bloom filters of another node: Larder 0.1, and Redis or Valkey without
 //! the module. It must never change a node.
 
-use larder_base::Slot;
 use larder_base::modules::{VALUE_TYPES, ValueType};
 use larder_cluster::SlotSet;
 use larder_cluster::layout::{Difference, Topic};
@@ -50,9 +49,10 @@ pub(crate) fn find_key(
     kind: &ValueType,
     slots: &SlotSet,
 ) -> Result<Option<Vec<u8>>, Error> {
-    for db in (0..256).filter(|db| !info.text(&format!("db{db}")).is_empty()) {
+    let unsharded = info.unsharded();
+    for db in (0..=u8::MAX).filter(|db| !info.text(&format!("db{db}")).is_empty()) {
         connection.call(&["SELECT", &db.to_string()])?;
-        let found = scan(connection, kind, &|key| slots.contains(Slot::of_key(key)));
+        let found = scan(connection, kind, &|key| slots.contains(unsharded.routing_slot(db, key)));
         connection.call(&["SELECT", "0"])?;
         if !matches!(found, Ok(None)) {
             return found;

@@ -21,6 +21,12 @@ impl DatabaseSet {
         self.0.get(usize::from(db / 64)).is_some_and(|word| word >> (db % 64) & 1 == 1)
     }
 
+    /// The same for a number that may be beyond Larder's databases, as in a file of another product.
+    #[must_use]
+    pub fn has(self, db: u64) -> bool {
+        u8::try_from(db).is_ok_and(|db| self.contains(db))
+    }
+
     /// Adds or removes a database.
     pub fn set(&mut self, db: u8, is_member: bool) {
         if let Some(word) = self.0.get_mut(usize::from(db / 64)) {
@@ -47,8 +53,8 @@ impl DatabaseSet {
 
     /// The slot whose owner holds a key, if this is the set of the unsharded databases.
     #[must_use]
-    pub fn routing_slot(self, db: u8, key: &[u8]) -> Slot {
-        if self.contains(db) { Slot::HOME } else { Slot::of_key(key) }
+    pub fn routing_slot(self, db: impl Into<u64>, key: &[u8]) -> Slot {
+        if self.has(db.into()) { Slot::HOME } else { Slot::of_key(key) }
     }
 }
 

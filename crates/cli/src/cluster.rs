@@ -4,6 +4,7 @@
 mod apply;
 mod backup;
 pub mod console;
+mod databases;
 mod exec;
 mod settings;
 mod status;
@@ -61,6 +62,9 @@ enum Action {
     Keepers(Switch),
     /// Acknowledge a write only when every in-sync replica has it
     NoLoss(Switch),
+    /// Show the databases, or choose which of them stay whole on one shard
+    #[command(subcommand)]
+    Database(databases::Action),
     /// Show or change the users of all nodes
     #[command(subcommand)]
     User(settings::User),
@@ -273,6 +277,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         Action::NoLoss(Switch { target, state }) => access.and_then(|access| {
             target.conduct.run(access, &target.address, |it| operation::no_loss(it, state == "on"))
         }),
+        Action::Database(action) => access.and_then(|access| action.run(access)),
         Action::User(user) => access.and_then(|access| user.run(access)),
         Action::Config(config) => access.and_then(|access| config.run(access)),
         Action::KeyGroup(group) => access.and_then(|access| group.run(access)),

@@ -37,6 +37,9 @@ pub struct State {
     /// The cluster port of every node.
     pub port: u16,
     pub shards: u16,
+    /// `None` leaves the cluster's list as it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsharded_databases: Option<Vec<u8>>,
     /// The names of the load balancer.
     pub names: Vec<String>,
     pub plain_clients: bool,

@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use larder_base::DatabaseSet;
 use larder_cluster::roster::Mode;
 use larder_server::config::TlsAuthClients;
 use larder_server::system::supervisor::Supervisor;
@@ -89,6 +90,16 @@ fn prepare(wanted: &Arguments, options: &mut Options) -> Result<Layout, String> 
     let mut layout = Layout::new(&shape, &options.network, zone)?;
     if let (Some(stored), None, None) = (&stored, wanted.zones, &options.zone) {
         stored.keep_zones(&mut layout);
+    }
+    layout.unsharded = wanted.unsharded_databases.iter().copied().collect();
+    let count = options.config.cluster_databases;
+    if let Some(db) = layout.unsharded.iter().find(|db| u16::from(*db) >= count) {
+        return Err(format!(
+            "The nodes have no database {db}, because cluster-databases is {count}. Raise that, or change --unsharded-databases."
+        ));
+    }
+    if let Some(stored) = &stored {
+        layout.unsharded = stored.unsharded(layout.unsharded)?;
     }
     if wanted.no_loss {
         options.check_no_loss()?;
@@ -164,9 +175,12 @@ fn describe_ports(layout: &Layout, options: &Options) -> String {
     let (config, mut text) = (&options.config, options.network.announce_extra_ports());
     if layout.shards > 1 && (config.forward_port != 0 || config.forward_tls_port != 0) {
         let fate = if config.forward_split_transactions { "are not atomic" } else { "are refused" };
+        let cure = match layout.unsharded {
+            DatabaseSet::EMPTY => "Many programs need one shard, such as job queues, locks and cache tags: add --unsharded-databases 0 or --shards 1, in a new folder.".to_owned(),
+            list => format!("These databases are unsharded, and behave as on a single server: {list}."),
+        };
         text += &format!(
-            "\nWith several shards, transactions across slots {fate} on the address for plain clients.\n\
-             Many programs need one shard, such as job queues, locks and cache tags: add --shards 1, in a new folder.\n"
+            "\nWith several shards, transactions across slots {fate} on the address for plain clients.\n{cure}\n"
         );
     }
     text

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use larder_admin::operation::Failure;
 use larder_admin::restore::values::shown;
+use larder_base::DatabaseSet;
 use larder_base::Slot;
 use parking_lot::Mutex;
 
@@ -440,6 +441,7 @@ impl<'a> Pair<'a> {
 struct Readers {
     /// Empty outside a cluster.
     owners: Vec<usize>,
+    unsharded: DatabaseSet,
     nodes: Vec<NodeReader>,
 }
 
@@ -471,11 +473,11 @@ impl Readers {
         };
         let nodes = party.shape.shards.iter().map(open).collect::<Result<_>>()?;
         let owners = if party.shape.is_cluster { party.shape.owners() } else { Vec::new() };
-        Ok(Readers { owners, nodes })
+        Ok(Readers { owners, unsharded: party.shape.unsharded(), nodes })
     }
 
     /// The names that each node owns, with those of a slot together.
-    fn by_owner(&self, mut names: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
+    fn by_owner(&self, db: u64, mut names: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
         if self.owners.is_empty() {
             return vec![names];
         }
@@ -484,7 +486,7 @@ impl Readers {
         for name in names {
             let owner = self
                 .owners
-                .get(Slot::of_key(&name).index())
+                .get(self.unsharded.routing_slot(db, &name).index())
                 .and_then(|owner| parts.get_mut(*owner));
             owner.unwrap_or_else(|| unreachable!("each slot has an owner")).push(name);
         }
@@ -492,7 +494,7 @@ impl Readers {
     }
 
     fn read(&mut self, db: u64, names: &[Vec<u8>], found: &mut Fingerprints) -> Result<()> {
-        for (names, node) in self.by_owner(names.to_vec()).into_iter().zip(&mut self.nodes) {
+        for (names, node) in self.by_owner(db, names.to_vec()).into_iter().zip(&mut self.nodes) {
             let has_database = match node {
                 NodeReader::Redis(reader) => reader.has_database(db)?,
                 NodeReader::Memcached(_) => db == 0,
@@ -510,7 +512,7 @@ impl Readers {
 
     fn absent(&mut self, db: u64, names: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
         let mut absent = Vec::new();
-        for (names, node) in self.by_owner(names).into_iter().zip(&mut self.nodes) {
+        for (names, node) in self.by_owner(db, names).into_iter().zip(&mut self.nodes) {
             absent.extend(match node {
                 NodeReader::Redis(reader) => reader.absent(db, names)?,
                 NodeReader::Memcached(items) if db == 0 => items.absent(names)?,
@@ -545,9 +547,7 @@ impl Keys {
                 let databases: BTreeSet<u64> =
                     found.into_iter().map(|(db, _)| db).chain([0]).collect();
                 let databases = databases.into_iter().filter(|db| has_db(*db)).collect();
-                Keys::Redis(
-                    Walk::new(wire, databases, &selection.within(&shard.slots), u64::MAX).into(),
-                )
+                Keys::Redis(Walk::new(wire, databases, &shard.part_of(selection), u64::MAX).into())
             }
             Protocol::Memcached => {
                 Keys::Memcached(Listing::open(party.endpoint, selection)?.into())

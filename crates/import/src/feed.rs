@@ -97,7 +97,7 @@ impl Feed {
                 }
             };
             let mut heard = self.heard.lock();
-            for name in names.into_iter().filter(|name| selection.has_name(name)) {
+            for name in names.into_iter().filter(|name| selection.has_key(0, name)) {
                 heard.keys.insert(Key { db: 0, name });
                 status.count_changes(1);
             }

@@ -144,9 +144,10 @@ pub fn sample(
     source: &Endpoint,
     shape: &Shape,
     selection: &Selection,
+    target: &Shape,
     lacks: &mut Lacks,
 ) -> Result<Amount> {
-    let mut amount = Amount::default();
+    let (mut amount, mut unsharded_bytes) = (Amount::default(), 0);
     for shard in &shape.shards {
         let bytes_per_key = plan::data_bytes(&shard.info) / shard.info.keys().max(1);
         for (db, count) in
@@ -160,10 +161,12 @@ pub fn sample(
             let seen = keys.len() as u64;
             keys.retain(|key| selection.has_name(key));
             let selected = (count * keys.len() as u64).checked_div(seen).unwrap_or(count);
-            amount = Amount {
-                keys: amount.keys + selected,
-                bytes: amount.bytes + selected * bytes_per_key,
-            };
+            amount.keys += selected;
+            amount.bytes += selected * bytes_per_key;
+            if target.unsharded().has(selection.target_db(db)) {
+                unsharded_bytes += selected * bytes_per_key;
+            }
+            amount.unsharded_per_mille = unsharded_bytes * 1000 / amount.bytes.max(1);
             if !keys.is_empty() {
                 note_types(Wire::new(source.open(&shard.read_from().address)?), db, &keys, lacks)?;
             }

@@ -86,6 +86,8 @@ pub struct Lacks {
 pub struct Amount {
     pub keys: u64,
     pub bytes: u64,
+    /// The thousandths of the bytes that belong in unsharded databases of the target.
+    pub unsharded_per_mille: u64,
 }
 
 /// The method, and the one to use if the replication stream turns out to be of no use.
@@ -234,7 +236,11 @@ pub fn fit(
         let free = limit.saturating_sub(kept);
         let room = free.saturating_add(room_on_disk(info, free, amount, reuses_memory));
         let room = room.saturating_sub(if reuses_memory { 0 } else { released });
-        let part = |bytes| bytes / Slot::COUNT as u64 * shard.slots.iter().count() as u64;
+        let part = |bytes: u64| {
+            let unsharded = bytes / 1000 * amount.unsharded_per_mille;
+            let spread = (bytes - unsharded) / Slot::COUNT as u64 * shard.slots.len() as u64;
+            spread + if shard.slots.contains(Slot::HOME) { unsharded } else { 0 }
+        };
         let incoming = part(amount.bytes);
         // INFO counts buffers and the tables of slots as data, but no deletion frees them. The backlog has yet to fill.
         let overhead = info.fixed_bytes(limit) + part(amount.keys * TABLE_BYTES_PER_KEY);
@@ -414,7 +420,7 @@ mod tests {
             let info = Info::parse(&format!("{full}\n{more}"));
             let shards = vec![Shard::standalone(Address::new("t", 1), info)];
             let target = Shape { is_cluster: false, shards, trouble: None, run_ids: Vec::new() };
-            let amount = Amount { keys: mib << 10, bytes: mib << 20 };
+            let amount = Amount { keys: mib << 10, bytes: mib << 20, ..Amount::default() };
             let verdict = fit(amount, &target, true, Wishes::default()).unwrap();
             assert!(verdict.starts_with(start), "{verdict}");
         }
@@ -431,7 +437,7 @@ mod tests {
             Shape { is_cluster: false, shards: vec![shard], trouble: None, run_ids: Vec::new() };
         let verdict = |mib: u64, reuses_memory| {
             let result = fit(
-                Amount { keys: 1, bytes: mib << 20 },
+                Amount { keys: 1, bytes: mib << 20, ..Amount::default() },
                 &target,
                 reuses_memory,
                 Wishes::default(),
@@ -448,7 +454,7 @@ mod tests {
         assert_eq!(verdict(70, true), "It fits below the target");
         assert_eq!(verdict(150, false), "The target is too small");
 
-        let amount = Amount { keys: 1, bytes: 120 << 20 };
+        let amount = Amount { keys: 1, bytes: 120 << 20, ..Amount::default() };
         let told = |wishes| fit(amount, &target, true, wishes).unwrap();
         assert!(told(Wishes::default()).contains("raise its maxmemory to about 120mb"));
         assert!(

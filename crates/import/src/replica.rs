@@ -62,8 +62,7 @@ struct Admitted<'a> {
 
 pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
     let shard = &assignment.shard;
-    let (selection, target) =
-        (job.selection.within(&shard.slots), job.target_view.lock().shape.clone());
+    let (selection, target) = (shard.part_of(&job.selection), job.target_view.lock().shape.clone());
     let mut copier = Copier::new(job, status, shard, &target);
     let mut link = Link::open(&job.source, &shard.read_from().address, status)?;
     let db = copy_snapshot(&mut link, &selection, job.piece_bytes, &mut copier)?;

@@ -66,7 +66,7 @@ impl<'a> Room<'a> {
             status,
             clearance,
             source: source.clone(),
-            selection: job.selection.within(&source.slots),
+            selection: source.part_of(&job.selection),
             searches: HashMap::new(),
             is_active: true,
         })
@@ -178,7 +178,7 @@ impl<'a> Room<'a> {
         let selected = held.filter(|db| selection.source_db(*db).is_some()).collect();
         let lister = Wire::new(job.target.open(address)?);
         Ok(Search {
-            walk: Walk::new(lister, selected, selection, job.page_keys()).unchecked(),
+            walk: Walk::new(lister, selected, &selection.renumbered(), job.page_keys()).unchecked(),
             spare: None,
             lookup: Lookup::open(&job.source, &self.source, selection)?,
             deleter: Wire::new(deleter),

@@ -189,8 +189,13 @@ impl Inspection<'_> {
             choice.method.description(),
             reason.unwrap_or_default()
         ));
-        let amount =
-            inspect::sample(&request.source, &self.source_shape, self.selection, &mut self.lacks)?;
+        let amount = inspect::sample(
+            &request.source,
+            &self.source_shape,
+            self.selection,
+            &self.target_shape,
+            &mut self.lacks,
+        )?;
         inspect::require_writable(
             &request.target,
             &self.target_shape,

@@ -52,7 +52,7 @@ struct Scanner<'a> {
 pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
     let Assignment { shard, method, leftovers } = assignment;
     let shard = shard.read_from();
-    let (selection, feed) = (&job.selection.within(&shard.slots), &Feed::new(job.key_bytes));
+    let (selection, feed) = (&shard.part_of(&job.selection), &Feed::new(job.key_bytes));
     let mut reports =
         (*method != Method::Scan).then(|| job.source.open(&shard.address)).transpose()?;
     if let Some(connection) = &mut reports {

@@ -1,6 +1,6 @@
 //! Which keys an import or a comparison is about, and where they belong on the target. It must never do I/O.
 
-use larder_base::{Slot, glob};
+use larder_base::{DatabaseSet, glob};
 use larder_cluster::SlotSet;
 
 /// Glob patterns that select keys.
@@ -27,6 +27,8 @@ pub struct Selection {
     pub only_db: Option<DatabasePair>,
     /// `None`: all slots.
     pub slots: Option<SlotSet>,
+    /// The databases whose keys all count as those of slot 0.
+    pub unsharded: DatabaseSet,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
@@ -36,16 +38,29 @@ pub struct DatabasePair {
 }
 
 impl Selection {
-    pub fn within(&self, slots: &SlotSet) -> Selection {
-        Selection { slots: Some(slots.clone()).filter(|it| *it != SlotSet::all()), ..self.clone() }
+    /// The part that a shard holds.
+    pub fn within(&self, slots: &SlotSet, unsharded: DatabaseSet) -> Selection {
+        let slots = Some(slots.clone()).filter(|it| *it != SlotSet::all());
+        Selection { slots, unsharded, ..self.clone() }
+    }
+
+    /// The same keys of the source, under the numbers that their databases have on the target.
+    pub fn renumbered(&self) -> Selection {
+        let selected = self.unsharded.iter().map(u64::from).filter(|db| self.has_db(*db));
+        let unsharded = selected.filter_map(|db| u8::try_from(self.target_db(db)).ok()).collect();
+        Selection { unsharded, ..self.clone() }
     }
 
     pub fn has_name(&self, key: &[u8]) -> bool {
         let Patterns { matching, excluded } = &self.patterns;
         let fits = |pattern: &Vec<u8>| glob::matches(pattern, key);
-        (matching.is_empty() || matching.iter().any(fits))
-            && !excluded.iter().any(fits)
-            && self.slots.as_ref().is_none_or(|slots| slots.contains(Slot::of_key(key)))
+        (matching.is_empty() || matching.iter().any(fits)) && !excluded.iter().any(fits)
+    }
+
+    /// Whether a key of a selected database has a selected name and slot.
+    pub fn has_key(&self, db: u64, key: &[u8]) -> bool {
+        let has_slot = |slots: &SlotSet| slots.contains(self.unsharded.routing_slot(db, key));
+        self.has_name(key) && self.slots.as_ref().is_none_or(has_slot)
     }
 
     pub fn has_db(&self, db: u64) -> bool {
@@ -53,7 +68,7 @@ impl Selection {
     }
 
     pub fn has(&self, db: u64, key: &[u8]) -> bool {
-        self.has_db(db) && self.has_name(key)
+        self.has_db(db) && self.has_key(db, key)
     }
 
     pub fn target_db(&self, source_db: u64) -> u64 {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use larder_admin::operation::Failure;
 use larder_admin::{Access, Address, Connection, Info, Pool, Survey};
-use larder_base::{Millis, Slot};
+use larder_base::{DatabaseSet, Millis, Slot};
 use larder_cluster::SlotSet;
 
 use crate::selection::{DatabasePair, Patterns, Selection};
@@ -134,13 +134,18 @@ pub fn selection(
                 ));
         }
     };
-    Ok(Selection { patterns: patterns.clone(), only_db, slots: None })
+    Ok(Selection { patterns: patterns.clone(), only_db, ..Selection::default() })
 }
 
 impl Shard {
     pub fn standalone(address: Address, info: Info) -> Shard {
         let (slots, term) = (SlotSet::all(), term_of(&info));
         Shard { address, slots, info, term, epoch: 0, is_moving: false, replica: None }
+    }
+
+    /// Those of the selected keys that belong to this shard.
+    pub fn part_of(&self, selection: &Selection) -> Selection {
+        selection.within(&self.slots, self.info.unsharded())
     }
 
     /// The node whose keys are read.
@@ -153,6 +158,7 @@ impl Shard {
         self.term == earlier.term
             && self.read_from().term == earlier.read_from().term
             && self.slots == earlier.slots
+            && self.info.unsharded() == earlier.info.unsharded()
             && self.epoch == earlier.epoch
             && !self.is_moving
             && !earlier.is_moving
@@ -205,6 +211,11 @@ impl Shape {
     pub fn continues(&self, earlier: &Shape) -> bool {
         let is_kept = |shard: &Shard| earlier.shards.iter().any(|it| shard.continues(it));
         self.trouble.is_none() && earlier.trouble.is_none() && self.shards.iter().all(is_kept)
+    }
+
+    /// The databases whose keys are all on the shard of slot 0.
+    pub fn unsharded(&self) -> DatabaseSet {
+        self.shards.iter().flat_map(|shard| shard.info.unsharded().iter()).collect()
     }
 
     /// For each slot, the position of its shard. Every slot of the shape must have one.

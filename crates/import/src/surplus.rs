@@ -153,8 +153,8 @@ fn count_absent(
     const BATCH_KEYS: usize = 1000;
     let mut count = 0;
     for shard in &source.shape.shards {
-        let own = selection.within(&shard.slots);
-        let keys: Vec<_> = keys.iter().filter(|key| own.has_name(key)).cloned().collect();
+        let own = shard.part_of(selection);
+        let keys: Vec<_> = keys.iter().filter(|key| own.has_key(db, key)).cloned().collect();
         let mut lookup = Lookup::open(source.endpoint, shard, selection)?;
         let absent =
             keys.chunks(BATCH_KEYS).map(|batch| Ok(lookup.absent(db, batch.to_vec())?.len()));

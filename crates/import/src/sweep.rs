@@ -2,6 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use larder_base::{DatabaseSet, Slot};
+use larder_cluster::SlotSet;
+
 use crate::copier::Copier;
 use crate::databases;
 use crate::piece::{KeyRef, Sink, Whole};
@@ -29,8 +32,16 @@ pub struct Sweep<'a> {
 impl<'a> Sweep<'a> {
     pub fn new(job: &'a Job, status: &'a Status, selection: &Selection) -> Sweep<'a> {
         let began_with = job.target_view.lock().shape.clone();
+        // An unsharded database puts the keys of all slots on one shard.
+        let has_all_slots = |slots: &SlotSet, unsharded: DatabaseSet| {
+            slots.contains(Slot::HOME) && !unsharded.is_empty()
+        };
         let is_concerned = |shard: &&Shard| {
-            selection.slots.as_ref().is_none_or(|own| own.intersects(&shard.slots))
+            selection.slots.as_ref().is_none_or(|own| {
+                own.intersects(&shard.slots)
+                    || has_all_slots(own, selection.unsharded)
+                    || has_all_slots(&shard.slots, began_with.unsharded())
+            })
         };
         let shards = began_with.shards.iter().filter(is_concerned).cloned().collect();
         Sweep {
@@ -72,7 +83,7 @@ impl<'a> Sweep<'a> {
             self.walk = Some(Walk::new(
                 Wire::new(connection),
                 databases,
-                &self.selection,
+                &self.selection.renumbered(),
                 self.job.page_keys(),
             ));
         } else {

@@ -94,7 +94,7 @@ impl Walk {
         } else if !self.is_filtered {
             self.require_complete(db)?;
         }
-        keys.retain(|key| self.selection.has_name(key));
+        keys.retain(|key| self.selection.has_key(db, key));
         Ok(Some(Page { db, keys }))
     }
 

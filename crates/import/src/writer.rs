@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use larder_admin::operation::{Failure, Remedy};
 use larder_admin::restore::values::shown;
 use larder_admin::{Address, Connection, Error, Value};
-use larder_base::Slot;
+use larder_base::DatabaseSet;
 use larder_persist::rdb::{self, DumpError, Reason};
 use larder_protocol::{encode_command, response};
 
@@ -79,6 +79,7 @@ pub struct Writer<'a> {
     lanes: Vec<Lane>,
     /// For each slot, the position of its lane.
     owners: Vec<usize>,
+    unsharded: DatabaseSet,
     /// The lane of each queued command.
     order: Vec<usize>,
     queued_bytes: usize,
@@ -111,6 +112,7 @@ impl<'a> Writer<'a> {
             is_cluster: shape.is_cluster,
             lanes: shape.shards.iter().map(|shard| Lane::to(shard.address.clone())).collect(),
             owners: shape.owners(),
+            unsharded: shape.unsharded(),
             order: Vec::new(),
             queued_bytes: 0,
             batch_bytes: 0,
@@ -192,7 +194,7 @@ impl<'a> Writer<'a> {
 
     /// Adds a command for the owner of `key` to the batch.
     pub fn queue(&mut self, db: u64, key: &[u8], words: &[&[u8]]) {
-        let position = self.lane_of(key);
+        let position = self.lane_of(db, key);
         let Some(Lane { queued, .. }) = self.lanes.get_mut(position) else {
             unreachable!("each owner has a lane")
         };
@@ -233,10 +235,10 @@ impl<'a> Writer<'a> {
         Ok(Some(order.into_iter().filter_map(reply).collect()))
     }
 
-    fn lane_of(&self, key: &[u8]) -> usize {
+    fn lane_of(&self, db: u64, key: &[u8]) -> usize {
         if self.is_cluster {
             self.owners
-                .get(Slot::of_key(key).index())
+                .get(self.unsharded.routing_slot(db, key).index())
                 .copied()
                 .unwrap_or_else(|| unreachable!("each slot has an owner"))
         } else {
@@ -339,13 +341,16 @@ impl<'a> Writer<'a> {
                 } else if redirected.is_none() || attempts > 2 {
                     std::thread::sleep(RETRY_PAUSE);
                 }
-                match (redirected, self.owners.get_mut(Slot::of_key(key).index())) {
-                    (Some(lane), Some(owner)) if error.has_code("MOVED") => *owner = lane,
+                // In an unsharded database, ASK names the owner.
+                let is_lasting = error.has_code("MOVED") || self.unsharded.has(db);
+                let slot = self.unsharded.routing_slot(db, key);
+                match (redirected, self.owners.get_mut(slot.index())) {
+                    (Some(lane), Some(owner)) if is_lasting => *owner = lane,
                     _ => asked = redirected,
                 }
             }
             attempts += 1;
-            let position = asked.unwrap_or(self.lane_of(key));
+            let position = asked.unwrap_or(self.lane_of(db, key));
             let Some(lane) = self.lanes.get_mut(position) else {
                 unreachable!("each owner has a lane")
             };

@@ -91,6 +91,9 @@ shards: {{ .Values.shards }}
 replicas: {{ .Values.replicas }}
 noLoss: {{ .Values.noLoss }}
 acceptLoss: {{ .Values.acceptLoss }}
+{{- if kindIs "slice" .Values.unshardedDatabases }}
+unshardedDatabases: {{ toJson .Values.unshardedDatabases }}
+{{- end }}
 {{- if not (include "larder.hasOldImage" .) }}
 {{- if .Values.allowEviction }}
 allowEviction: true

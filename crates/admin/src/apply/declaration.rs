@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use larder_base::DatabaseSet;
 use larder_cluster::layout::Address;
 use larder_cluster::roster::KEEPERS_MIN;
 use serde::Deserialize;
@@ -42,6 +43,7 @@ pub struct Declaration {
     /// Values that count as declared where a node runs with them, so that a cluster keeps a former default of its files.
     pub(super) keep_options: BTreeMap<String, String>,
     pub(super) no_loss: Option<bool>,
+    pub(super) unsharded: Option<DatabaseSet>,
     pub(super) options: Option<BTreeMap<String, String>>,
     /// The rules of each user, with its passwords.
     pub(super) users: Option<BTreeMap<String, Vec<String>>>,
@@ -59,6 +61,7 @@ struct File {
     shards: u16,
     replicas: u16,
     no_loss: Option<bool>,
+    unsharded_databases: Option<Vec<u8>>,
     #[serde(default)]
     allow_risk: bool,
     #[serde(default)]
@@ -114,6 +117,7 @@ impl Declaration {
             restarts_pods: false,
             keep_options: BTreeMap::new(),
             no_loss: None,
+            unsharded: None,
             options: None,
             users: None,
             restore_from: None,
@@ -223,6 +227,7 @@ impl File {
             allows_small_replica: self.allow_small_replica,
             keep_options: self.keep_options.into_iter().map(option).collect::<Result<_, _>>()?,
             no_loss: self.no_loss,
+            unsharded: self.unsharded_databases.map(DatabaseSet::from_iter),
             options: self.options.map(|all| all.into_iter().map(option).collect()).transpose()?,
             users: self.users.map(|all| all.into_iter().map(rules).collect()).transpose()?,
             restore_from: self.restore_from,

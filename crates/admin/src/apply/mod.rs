@@ -194,6 +194,7 @@ impl Applier {
         let wanted = Wanted {
             users: Extent::Declared(&users),
             options: options.as_deref().map_or(Extent::Usual, Extent::Declared),
+            adopts_unsharded: declaration.unsharded.is_none(),
             ..Wanted::keys(Existing::Refuse)
         };
         let amend = |failure| declaration.amend_advice(failure);
@@ -251,6 +252,7 @@ impl Applier {
             others: &start.others,
             shape: declaration.shape,
             no_loss: declaration.no_loss,
+            unsharded: declaration.unsharded,
             allows_risk: declaration.allows_risk,
             accepts_loss: declaration.accepts_loss,
             allows_eviction: declaration.allows_eviction,

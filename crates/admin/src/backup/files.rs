@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use larder_base::Slot;
+use larder_base::DatabaseSet;
 use larder_cluster::SlotSet;
 use larder_persist::aof::halves;
 use larder_persist::rdb::{Entry, Item, Reader};
@@ -19,6 +19,8 @@ pub const BUFFER_BYTES: usize = 256 << 10;
 pub struct Snapshot {
     pub file: Place,
     pub slots: SlotSet,
+    /// The unsharded databases of its cluster.
+    pub unsharded: DatabaseSet,
     /// A plain RDB file has none.
     pub checksum: Option<Checksum>,
 }
@@ -99,7 +101,9 @@ impl Snapshot {
                 Item::Entry(entry) if is_region && entry.db == u64::from(DbIndex::SHADOW.0) => {
                     continue;
                 }
-                Item::Entry(entry) if slots.contains(Slot::of_key(&entry.key)) => {
+                Item::Entry(entry)
+                    if slots.contains(self.unsharded.routing_slot(entry.db, &entry.key)) =>
+                {
                     Content::Key(entry)
                 }
                 Item::Function(source) => Content::Library(source),

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use larder_base::Slot;
 use larder_base::sort::CompactSort;
+use larder_base::{DatabaseSet, Slot};
 use larder_cluster::SlotSet;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -17,6 +17,8 @@ use crate::indexes::Definition;
 pub const FILE_NAME: &str = "manifest.json";
 const FORMAT: &str = "larder-backup";
 const VERSION: u32 = 1;
+/// Release 0.6 has to refuse such a backup, because it would leave out most keys of the unsharded databases.
+const VERSION_WITH_UNSHARDED: u32 = 2;
 
 /// A complete backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +32,9 @@ pub struct Manifest {
     /// The cluster was in no-loss mode. Releases before 0.7 neither write nor read this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_loss: bool,
+    /// The keys of these databases count as those of slot 0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    unsharded_databases: Vec<u8>,
     /// Backups of version 0.1 have none, and that version ignores them.
     #[serde(default, flatten)]
     pub settings: Settings,
@@ -101,9 +106,22 @@ impl Manifest {
             created_ms,
             shards,
             no_loss: false,
+            unsharded_databases: Vec::new(),
             settings,
             settings_sha256,
         }
+    }
+
+    /// The databases that were whole on the shard of slot 0.
+    #[must_use]
+    pub fn unsharded(&self) -> DatabaseSet {
+        self.unsharded_databases.iter().copied().collect()
+    }
+
+    /// Records those databases.
+    pub fn set_unsharded(&mut self, databases: DatabaseSet) {
+        self.unsharded_databases = databases.iter().collect();
+        self.version = if databases.is_empty() { VERSION } else { VERSION_WITH_UNSHARDED };
     }
 
     /// The number of keys in all shards.
@@ -142,12 +160,17 @@ impl Manifest {
         if format != FORMAT {
             return Err("it is not the manifest of a backup".to_owned());
         }
-        if version != VERSION {
+        if ![VERSION, VERSION_WITH_UNSHARDED].contains(&version) {
             return Err(format!(
-                "it has version {version}, and this program reads version {VERSION}"
+                "it has version {version}, and this program reads versions up to {VERSION_WITH_UNSHARDED}"
             ));
         }
         let manifest: Manifest = serde_json::from_slice(text).map_err(damaged)?;
+        if manifest.unsharded_databases.is_empty() != (version == VERSION) {
+            return Err(
+                "it is damaged: its version does not fit its unsharded databases".to_owned()
+            );
+        }
         let mut ranges: Vec<_> = manifest.shards.iter().flat_map(|shard| &shard.slots).collect();
         ranges.compact_sort();
         let end = ranges.into_iter().try_fold(0, |next, (first, last)| {
@@ -234,7 +257,8 @@ mod tests {
         let text = serde_json::to_string(&sample()).unwrap();
         assert_eq!(Manifest::parse(text.as_bytes()), Ok(sample()));
         for (right, wrong, reason) in [
-            ("\"version\":1", "\"version\":2", "version 2"),
+            ("\"version\":1", "\"version\":3", "version 3"),
+            ("\"version\":1", "\"version\":2", "does not fit its unsharded databases"),
             ("larder-backup", "other", "not the manifest"),
             ("[10,19]", "[10,18]", "each slot once"),
             ("[10,19]", "[10,20]", "each slot once"),

@@ -126,6 +126,7 @@ fn save(
     })?;
     let mut manifest = Manifest::new(created_ms, shards, settings.clone());
     manifest.no_loss = session.layout().is_no_loss;
+    manifest.set_unsharded(session.layout().unsharded());
     // The files stay if this fails, because a store may have accepted the manifest without saying so.
     commit(&manifest, &own)?;
     session.operator.note(&format!("The backup in {own} holds {}.", manifest.contents()));

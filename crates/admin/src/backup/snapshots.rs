@@ -237,7 +237,8 @@ impl Job {
     /// Reads the file back as a restore would, and compares it with what was sent.
     fn verify(&self, Fetched { source, checksum }: Fetched) -> Result<Shard, Failure> {
         let (file, slots) = (self.file.clone(), self.stamp.slots.clone());
-        Snapshot { file, slots, checksum: Some(checksum.clone()) }.visit(|content| {
+        let unsharded = self.stamp.unsharded;
+        Snapshot { file, slots, unsharded, checksum: Some(checksum.clone()) }.visit(|content| {
             let keys = u64::from(matches!(content, Content::Key(_)));
             self.verified_keys.fetch_add(keys, Ordering::Relaxed);
             Ok(())

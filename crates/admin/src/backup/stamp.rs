@@ -4,6 +4,7 @@
 //! A backup checks afterwards instead of freezing the cluster: a shard's snapshot counts only if its primary, slots and epoch
 //! were the same before and after it. This also works with Redis and Valkey.
 
+use larder_base::DatabaseSet;
 use larder_cluster::layout::{Health, Node, ranges_text};
 use larder_cluster::{NodeId, SlotSet};
 
@@ -16,6 +17,7 @@ use crate::survey::Survey;
 pub struct Stamp {
     pub primary: NodeId,
     pub slots: SlotSet,
+    pub unsharded: DatabaseSet,
     /// Grows when a slot arrives, also one that had left in between.
     epoch: u64,
     /// Changes with a restart.
@@ -42,6 +44,11 @@ fn obstacle(survey: &Survey) -> Option<String> {
     if let Some(open) = layout.moves.first() {
         let (from, to) = (layout.name(open.from), layout.name(open.to));
         return Some(format!("Slots {} are moving from {from} to {to}.", ranges_text(&open.slots)));
+    }
+    if let Some(db) = layout.closed().iter().next() {
+        return Some(format!(
+            "Database {db} is changing its kind, which `larder cluster database` completes."
+        ));
     }
     if !layout.unassigned().is_empty() {
         return Some(format!("Slots {} have no primary.", ranges_text(&layout.unassigned())));
@@ -71,6 +78,7 @@ pub fn of_all(session: &mut Session) -> Result<Vec<(Stamp, Info)>, Failure> {
         let stamp = Stamp {
             primary: node.id,
             slots: node.slots.clone(),
+            unsharded: survey.layout.unsharded(),
             epoch: own.map_or(0, |own| own.config_epoch),
             run_id: info.text("run_id").to_owned(),
             setslot_calls: info.text("cmdstat_cluster|setslot").to_owned(),

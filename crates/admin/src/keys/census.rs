@@ -278,7 +278,10 @@ impl Pass<'_> {
             let listed = if rate >= 1.0 {
                 self.measure_all(&mut reader)? as f64
             } else {
-                let (connection, order) = (&mut *reader.connection, &source.order);
+                // The node counts all keys of an unsharded database in slot 0, but scans them by their own slots.
+                let is_unsharded = source.info.unsharded().has(db.into());
+                let order = if is_unsharded { &Order::UncountedSlots } else { &source.order };
+                let connection = &mut *reader.connection;
                 let (names, listed) = match may_hide_keys {
                     true => sampling::draw_listed(connection, order, keys, rate, &mut rng)?,
                     false => {

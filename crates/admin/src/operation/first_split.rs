@@ -1,27 +1,21 @@
-//! What a second shard will break: the requests that have used keys of several slots at once, which only one shard allows. It must
-//! never change a node.
+//! What a second shard will break, and which databases to leave unsharded so that it breaks nothing. It must never change a node.
 
-use std::collections::BTreeMap;
+use larder_base::DatabaseSet;
 
+use super::database_usage::{Database, Request, list_databases};
 use super::failure::Failure;
 use super::session::Session;
 use super::settings::Change;
-use crate::info::Info;
+use crate::backup::age;
+use crate::memory::mib;
 use crate::plan::Draft;
 
 /// The nodes remember such requests only since their start, and earlier releases not at all.
-pub(crate) const CROSS_SLOT_WARNING: &str = "With more than one shard, transactions, scripts and atomic commands such as RENAME get CROSSSLOT if their keys \
-                       are in several slots, also on the forwarding port. Give such keys a common hash tag first.";
-const NO_OPTION: &str = "none";
-
-/// One kind of request, as INFO names it.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Use {
-    user: String,
-    db: String,
-    command: String,
-    option: String,
-}
+pub(crate) const CROSS_SLOT_WARNING: &str = "With more than one shard, transactions, scripts and atomic commands such as RENAME get CROSSSLOT in a \
+    sharded database if their keys are in several slots, also on the forwarding port. Programs that need them, such as job queues, \
+    need an unsharded database (`larder cluster database unshard`).";
+/// How long the nodes remember a request.
+const RECORD_SECONDS: u64 = 86_400;
 
 /// Refuses a first split that would break requests of the last day. Returns the warnings otherwise.
 pub(super) fn check(
@@ -35,61 +29,134 @@ pub(super) fn check(
     {
         return Ok(Vec::new());
     }
-    let (mut warnings, mut broken) = (vec![CROSS_SLOT_WARNING.to_owned()], Vec::new());
-    for (Use { user, db, command, option }, count) in uses(session)? {
-        let seen = format!(
-            "User {user} has sent {} with keys of several slots in database {db}, {count} times.",
-            command.to_uppercase()
-        );
-        if option == NO_OPTION {
-            broken.push(format!("{seen} Only a common hash tag would allow that."));
-        } else if is_in_force(session, draft, &option, changes) {
-            warnings.push(format!(
-                "{seen} With {option}, that goes on working, but is no longer atomic."
-            ));
-        } else {
-            broken.push(format!("{seen} `{option} yes` would allow that, without atomicity."));
+    let mut databases = list_databases(session)?;
+    let (mut lines, mut broken) = (Vec::new(), DatabaseSet::EMPTY);
+    for database in &mut databases {
+        database.is_unsharded = draft.layout.unsharded().contains(database.number);
+        lines.push(database.to_string());
+        for (request, count) in database.requests.iter().filter(|_| !database.is_unsharded) {
+            let Request { user, command, option } = request;
+            let db = database.number;
+            let seen = format!(
+                "User {user} has sent {command} with keys of several slots in database {db}, {count} times."
+            );
+            let is_allowed =
+                option.as_ref().is_some_and(|it| is_in_force(session, draft, it, changes));
+            broken.set(db, broken.contains(db) || !is_allowed);
+            lines.push(match option {
+                None => format!("This will get CROSSSLOT: {seen}"),
+                Some(option) if is_allowed => {
+                    format!("{seen} With {option}, that goes on working, but is no longer atomic.")
+                }
+                Some(option) => format!(
+                    "This will get CROSSSLOT: {seen} `{option} yes` would allow that, without atomicity."
+                ),
+            });
         }
     }
+    lines.push(observation(session));
     if !broken.is_empty() && !session.options.allows_cross_slot {
         let problem = format!(
-            "A second shard would answer CROSSSLOT to requests that the nodes have seen within the last day.\n  - {}",
-            broken.join("\n  - ")
+            "A second shard would answer CROSSSLOT to requests that the nodes have seen.\n  - {}",
+            lines.join("\n  - ")
         );
-        return Err(Failure::new(problem).advise(
-            "Job queues need one shard, so keep them here and move the cache to a second cluster. Otherwise change the keys or set \
-             the option. To go on as it is, add --allow-crossslot, or set allowCrossslot in the file or the chart.",
-        ));
+        return Err(Failure::new(problem).advise(proposal(session, &databases, broken)));
     }
-    warnings.extend(broken.into_iter().map(|line| format!("This will get CROSSSLOT: {line}")));
-    Ok(warnings)
+    let unsharded = draft.layout.unsharded();
+    lines.extend((!unsharded.is_empty()).then(|| gain(&databases, unsharded)));
+    lines.push(format!("{CROSS_SLOT_WARNING} {LATER}"));
+    Ok(lines)
 }
 
-/// Replicas are asked too, because they may have been the primary, and serve the reader port.
-fn uses(session: &mut Session) -> Result<BTreeMap<Use, u64>, Failure> {
-    let mut uses = BTreeMap::new();
-    for node in session.layout().nodes.clone() {
-        if session.survey().info(node.id).is_none() {
-            continue;
-        }
-        let info = Info::parse(&session.pool.text(&node.address, &["INFO", "userstats"])?);
-        for (number, count) in info.figures("multi_slot_", "count") {
-            let part = |name| {
-                info.part(&format!("multi_slot_{number}"), name)
-                    .unwrap_or("")
-                    .escape_debug()
-                    .to_string()
-            };
-            let kind = Use {
-                user: part("user"),
-                db: part("db"),
-                command: part("command"),
-                option: part("option"),
-            };
-            *uses.entry(kind).or_default() += count;
-        }
+const LATER: &str =
+    "Decide now: with several shards, changing the kind of a database means emptying it.";
+
+fn observation(session: &Session) -> String {
+    let survey = session.survey();
+    let uptime =
+        survey.layout.owners().filter_map(|node| survey.info(node.id)?.number("uptime_in_seconds"));
+    format!(
+        "The primary has observed requests for {}, or since CONFIG RESETSTAT if that was later. It cannot know of rarer ones.",
+        age::text(uptime.min().unwrap_or(0).min(RECORD_SECONDS))
+    )
+}
+
+fn bytes_in(databases: &[Database], is_counted: impl Fn(u8) -> bool) -> u64 {
+    databases.iter().filter(|it| is_counted(it.number)).map(|it| it.bytes).sum()
+}
+
+fn gain(databases: &[Database], unsharded: DatabaseSet) -> String {
+    let (spread, all) =
+        (bytes_in(databases, |db| !unsharded.contains(db)), bytes_in(databases, |_| true));
+    format!(
+        "New shards share only the sharded databases, which hold {} % of the data, about {}.",
+        spread * 100 / all.max(1),
+        mib(spread)
+    )
+}
+
+/// The way to a growth that breaks nothing. Only the operator knows the programs, so nothing of it happens by itself.
+fn proposal(session: &Session, databases: &[Database], broken: DatabaseSet) -> String {
+    let unsharded = databases.iter().filter(|it| it.is_unsharded).map(|it| it.number);
+    let list: DatabaseSet = unsharded.chain(broken.iter()).collect();
+    let mut lines = vec![
+        format!(
+            "To keep these programs working, leave their databases unsharded, and then run this command again:\n\n    \
+             larder cluster database unshard {} {}\n",
+            session.seed(),
+            broken.to_string().replace(',', " ")
+        ),
+        format!(
+            "In a cluster file or the chart, that is unshardedDatabases: [{list}]. {} {LATER}",
+            gain(databases, list)
+        ),
+    ];
+    let largest =
+        databases.iter().filter(|it| broken.contains(it.number)).max_by_key(|it| it.bytes);
+    let holds_most = |it: &&Database| 2 * it.bytes >= bytes_in(databases, |_| true);
+    lines.extend(
+        largest.filter(holds_most).map(|shared| separation(session, databases, shared.number)),
+    );
+    lines.push(
+        "To go on as it is, add --allow-crossslot, or set allowCrossslot in the file or the chart."
+            .to_owned(),
+    );
+    lines.join("\n")
+}
+
+/// Which side can leave a database that the cache may share with a program that needs one shard.
+fn separation(session: &Session, databases: &[Database], db: u8) -> String {
+    let free =
+        (1..=u8::MAX).find(|free| databases.iter().all(|it| it.number != *free)).unwrap_or(1);
+    let survey = session.survey();
+    let any_node_has = |field| {
+        survey
+            .answering()
+            .iter()
+            .any(|node| survey.info(node.id).and_then(|it| it.number(field)) > Some(0))
+    };
+    let features = [
+        ("search_number_of_indexes", "search indexes"),
+        ("memcached_cmd_set", "memcached clients"),
+    ];
+    let bound: Vec<&str> = features
+        .into_iter()
+        .filter(|(field, _)| db == 0 && any_node_has(field))
+        .map(|it| it.1)
+        .collect();
+    let url = format!("by ending its URL in /{free}");
+    match bound.as_slice() {
+        [] => format!(
+            "If the cache shares database {db} with such a program, move the cache to database {free} first, {url}. It refills by \
+             itself. Only search indexes and memcached clients cannot move, because they need database 0."
+        ),
+        bound => format!(
+            "If the cache shares database 0 with such a program, the cache's {} cannot move, because they need database 0. To \
+             spread them, let the program finish its work and move it to database {free}, {url}. Then unshard that database instead, \
+             and clear the record with CONFIG RESETSTAT on each node.",
+            bound.join(" and ")
+        ),
     }
-    Ok(uses)
 }
 
 fn is_in_force(session: &mut Session, draft: &Draft, option: &str, changes: &[Change]) -> bool {

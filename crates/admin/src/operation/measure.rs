@@ -84,6 +84,11 @@ pub(super) fn bytes(
             }
             Ok(())
         })?;
+        // A sample easily misses the few large keys of a job queue.
+        let counted = owner.databases.map_or(0, |it| it.unsharded_bytes);
+        if let Some(size) = sizes.get_mut(&Slot::HOME).filter(|_| slots.contains(Slot::HOME)) {
+            *size = counted.max(*size);
+        }
     }
     Ok(sizes)
 }

@@ -209,6 +209,14 @@ pub(super) fn require_newcomers(
         if !node.slots.is_empty() {
             return Err(not_empty(node, "it owns slots"));
         }
+        let unsharded = session.layout().unsharded();
+        if node.databases.is_none() && !unsharded.is_empty() {
+            return Err(Failure::new(format!(
+                "Node {} does not run Larder 0.7 or later, which the unsharded databases ({unsharded}) need.",
+                node.address
+            ))
+            .advise("Upgrade that node, or name another one."));
+        }
     }
     let survey = session.survey();
     let owners = survey.layout.owners().filter(|node| survey.info(node.id).is_some());

@@ -6,6 +6,8 @@
 //! [`Session::survey`], and passes it to [`Session::execute`].
 
 mod conditions;
+mod database_kinds;
+mod database_usage;
 mod dead_links;
 mod failure;
 mod first_split;
@@ -32,6 +34,9 @@ mod small_replicas;
 mod steps;
 mod weighing;
 
+pub use database_kinds::set_databases;
+pub(crate) use database_kinds::{KindChange, unable_member};
+pub use database_usage::{Database, Request, list_databases};
 pub use failure::{Failure, Remedy};
 pub(crate) use first_split::CROSS_SLOT_WARNING;
 pub use keepers::{keepers, no_loss};

@@ -212,7 +212,7 @@ fn fix_slots(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failu
         _ => all,
     });
     // Keys move only in a cluster that serves, so all other slots get their owners first.
-    cover_slots(session, &mut draft, &completed)?;
+    cover_slots(session, &mut draft, &completed, accepts_loss)?;
     completions.into_iter().chain(closings).for_each(|step| draft.push(step));
     for node in draft
         .layout
@@ -291,12 +291,19 @@ fn lost_shards(session: &Session, accepts_loss: bool) -> Result<Vec<NodeId>, Fai
 }
 
 /// Plans an owner for each slot that no primary claims, except for the `moving` ones.
-fn cover_slots(session: &mut Session, draft: &mut Draft, moving: &SlotSet) -> Result<(), Failure> {
+fn cover_slots(
+    session: &mut Session,
+    draft: &mut Draft,
+    moving: &SlotSet,
+    accepts_loss: bool,
+) -> Result<(), Failure> {
     let primaries =
         draft.layout.nodes.iter().filter(|node| node.is_primary() && !node.health.is_down());
     let primaries: Vec<Node> = primaries.cloned().collect();
     let unassigned = draft.layout.unassigned().difference(moving);
-    let mut holders: BTreeMap<Slot, (u64, NodeId)> = BTreeMap::new();
+    let unsharded = draft.layout.unsharded();
+    // The keys of an unsharded database count before all others.
+    let mut holders: BTreeMap<Slot, (bool, u64, NodeId)> = BTreeMap::new();
     for node in &primaries {
         // The others still take it for the owner of slots that it has dropped.
         let own = session.survey().state(node.id).and_then(|state| state.myself());
@@ -304,18 +311,26 @@ fn cover_slots(session: &mut Session, draft: &mut Draft, moving: &SlotSet) -> Re
         if let Some(slots) = dropped.filter(|slots| !slots.is_empty()) {
             draft.push(Step::Assign { node: node.id, slots });
         }
-        measure::in_each_database(session.pool.connection(&node.address)?, |connection, _| {
+        measure::in_each_database(session.pool.connection(&node.address)?, |connection, db| {
+            let is_unsharded = db.parse().is_ok_and(|db| unsharded.contains(db));
             for (slot, count) in measure::key_counts(connection, &unassigned)? {
-                let best = holders.entry(slot).or_insert((count, node.id));
-                *best = (*best).max((count, node.id));
+                let own = (is_unsharded, count, node.id);
+                holders.entry(slot).and_modify(|best| *best = own.max(*best)).or_insert(own);
             }
             Ok(())
         })?;
     }
+    let is_found = holders.get(&Slot::HOME).is_some_and(|(is_unsharded, ..)| *is_unsharded);
+    if unassigned.contains(Slot::HOME) && !unsharded.is_empty() && !is_found && !accepts_loss {
+        return Err(Failure::new(format!(
+            "Slot 0 has no owner, and no primary that answers has keys of the unsharded databases ({unsharded})."
+        ))
+        .advise("Start the node that has them. To go on with those databases empty, add --accept-loss."));
+    }
     plan::assign_unowned(
         draft,
         &unassigned,
-        &holders.into_iter().map(|(slot, (_, id))| (slot, id)).collect(),
+        &holders.into_iter().map(|(slot, (.., id))| (slot, id)).collect(),
     );
     Ok(())
 }

@@ -3,10 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use larder_base::{DatabaseSet, Slot};
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Layout, Node};
 use larder_cluster::roster::KEEPERS_MIN;
 
+use super::database_kinds::KindChange;
 use super::failure::{Failure, Remedy};
 use super::session::{Outcome, Plan, Session, Task};
 use super::settings::joining::{self, NodeLogin};
@@ -29,6 +31,8 @@ pub struct Wish<'a> {
     pub shape: Shape,
     /// `None` leaves the mode as it is.
     pub no_loss: Option<bool>,
+    /// `None` leaves the list as it is.
+    pub unsharded: Option<DatabaseSet>,
     pub allows_risk: bool,
     pub accepts_loss: bool,
     pub allows_eviction: bool,
@@ -87,7 +91,11 @@ pub fn reshape(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failur
     {
         return postpone(session, wish, Failure::passing(problem));
     }
-    if has_shape(session.survey(), wish, &ids) {
+    let is_shaped = has_shape(session.survey(), wish, &ids);
+    if !is_new && let Some(outcome) = change_databases(session, wish, is_shaped)? {
+        return Ok(outcome);
+    }
+    if is_shaped {
         return match wish.changes {
             [] => await_calm(session, wish),
             changes => {
@@ -109,6 +117,30 @@ pub fn reshape(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failur
     draft.regroups = !wish.has_one_size;
     let plan = plan_all(session, wish, &mut draft, &ids, &new)?;
     steps::execute_resize(session, &plan, draft.has_moves())
+}
+
+/// Runs the plan for the declared unsharded databases, if that is due. A single shard can change them without emptying any, so this
+/// comes before a first split, and after the return to one shard.
+fn change_databases(
+    session: &mut Session,
+    wish: &Wish<'_>,
+    is_shaped: bool,
+) -> Result<Option<Outcome>, Failure> {
+    let change = |session: &Session| Some(KindChange::to(session.layout(), wish.unsharded?));
+    let is_due = is_shaped || session.layout().owners().count() == 1 && wish.shape.shards > 1;
+    if !is_due || !change(session).is_some_and(KindChange::is_needed) {
+        return Ok(None);
+    }
+    // The new nodes get the list when they join.
+    session.dismiss_guests();
+    session.lock()?;
+    let Some(change) = change(session) else { return Ok(None) };
+    change.require_empty(session.survey())?;
+    let mut plan = change.plan(session, false)?;
+    if session.options.dry_run && !is_shaped {
+        plan.warnings.push("The new shards are planned after this step.".to_owned());
+    }
+    session.execute(&plan).map(Some)
 }
 
 fn inspect(session: &mut Session, nodes: &[Address]) -> Result<Vec<(Node, NodeState)>, Failure> {
@@ -281,13 +313,14 @@ fn plan_all(
     let assigned = draft.steps.iter().take_while(|it| matches!(it, Step::Assign { .. })).count();
     let mut rest = plan.tasks.split_off(assigned);
     let removal = rest.pop_if(|_| !leaving.is_empty());
+    let last_slots = found_databases(session, wish, draft, &mut plan)?;
     plan.tasks.splice(0..0, joining.before);
     if !steps::strangers(session.survey()).is_empty() {
         // In a new cluster, the node that was asked first is no more a member than the others.
         let joined = if new.is_empty() || assigned > 0 { ids } else { new };
         plan.tasks.push(steps::task(&before, Step::Join(joined.to_vec())));
     }
-    plan.tasks.extend(joining.after);
+    plan.tasks.extend(joining.after.into_iter().chain(last_slots));
     // Moves may need a new memory limit, but a new cluster can store settings only once it serves.
     let (early, late) =
         if assigned == 0 { (settings.before_moves, None) } else { (None, settings.before_moves) };
@@ -306,6 +339,34 @@ fn plan_all(
     }
     plan.tasks.extend(switches_on.into_iter().chain(late).chain(settings.after_moves));
     Ok(plan)
+}
+
+/// Lets a new cluster begin with its unsharded databases. `plan` has the steps that assign slots. Returns those of them that have to
+/// wait until the nodes have met, because a primary without the list would accept keys in the wrong place.
+fn found_databases(
+    session: &mut Session,
+    wish: &Wish<'_>,
+    draft: &Draft,
+    plan: &mut Plan<'static>,
+) -> Result<Vec<Task<'static>>, Failure> {
+    let wanted = wish.unsharded.filter(|it| !it.is_empty() && !plan.tasks.is_empty());
+    let founder = draft.layout.owners().find(|node| node.slots.contains(Slot::HOME));
+    let Some((wanted, founder)) = wanted.zip(founder) else { return Ok(Vec::new()) };
+    let has_owner = session.layout().owners().any(|node| node.slots.contains(Slot::HOME));
+    let mut later = plan.tasks.split_off(usize::from(!has_owner));
+    let change = KindChange::to(session.layout(), wanted);
+    if change.is_needed() {
+        plan.tasks.push(change.founding(session, founder.id)?);
+    }
+    let wait = Task::new("Wait until all nodes know the unsharded databases", move |session| {
+        session.wait_until(|survey| {
+            let lacks = |node: &&Node| node.databases.map(|it| it.unsharded) != Some(wanted);
+            let node = survey.answering().into_iter().find(lacks)?;
+            Some(format!("Node {} does not know them yet.", node.address))
+        })
+    });
+    later.insert(0, wait);
+    Ok(later)
 }
 
 /// The steps that switch modes off, which come before nodes leave, and those that switch modes on, which come afterwards.

@@ -56,7 +56,15 @@ pub(super) fn reach(draft: &mut Draft, goal: &Goal<'_>) {
         has_ended && stays(node, leaving) && !spares.contains(&node.id)
     };
     let freed = draft.layout.nodes.iter().filter(is_freed).map(|node| node.id);
-    let spares: Vec<NodeId> = spares.iter().copied().chain(freed).collect();
+    let mut spares: Vec<NodeId> = spares.iter().copied().chain(freed).collect();
+    // The home shard cannot close. If all its nodes leave, it passes to a node of a shard that has closed in its place.
+    if let Some(primary) = draft.layout.home().map(|node| node.id).filter(|id| leaving.contains(id))
+        && let Some(node) = spares.pop()
+    {
+        draft.push(Step::Replicate { node, primary });
+        draft.push(Step::FailOver(node, FailoverMode::Coordinated));
+        shards.iter_mut().filter(|id| **id == primary).for_each(|id| *id = node);
+    }
     place_replicas(draft, &shards, &spares, leaving, sizes);
     if fills_all || !opening.is_empty() {
         let mut by_number = draft.clone();

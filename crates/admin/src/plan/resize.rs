@@ -202,12 +202,18 @@ pub(super) fn staying(layout: &Layout, primary: NodeId, old: &[NodeId]) -> usize
     layout.replicas_of(primary).chain(layout.node(primary)).filter(|node| stays(node, old)).count()
 }
 
-/// The primaries, beginning with the one whose shard is best closed.
+/// The primaries, beginning with the one whose shard is best closed. The home shard comes last, because its data cannot move.
 pub(super) fn closing_order<'a>(layout: &'a Layout, old: &[NodeId]) -> Vec<&'a Node> {
     let mut owners: Vec<&Node> = layout.owners().collect();
+    let home = layout.home().map(|node| node.id);
     // An interrupted run has left the shard that it was draining with the fewest slots.
     owners.compact_sort_by_key(|owner| {
-        (staying(layout, owner.id, old), !old.contains(&owner.id), owner.slots.len())
+        (
+            home == Some(owner.id),
+            staying(layout, owner.id, old),
+            !old.contains(&owner.id),
+            owner.slots.len(),
+        )
     });
     owners
 }

@@ -63,8 +63,11 @@ pub fn reshape(draft: &mut Draft, shape: Shape, leaving: &[NodeId]) -> Result<()
         // A shard whose nodes all leave passes to a new replica, which spares it the move of its slots.
         if staying(&draft.layout, primary, leaving) == 0 {
             let has_no_replica = |node: &Node| staying(&draft.layout, node.id, leaving) == 1;
-            let node = recruit(&draft.layout, shape, &owners, leaving, has_no_replica)?;
-            draft.push(Step::Replicate { node, primary });
+            match recruit(&draft.layout, shape, &owners, leaving, has_no_replica) {
+                // The home shard gets a node of a closing shard, once that is empty.
+                Err(_) if draft.layout.home().is_some_and(|home| home.id == primary) => {}
+                node => draft.push(Step::Replicate { node: node?, primary }),
+            }
         }
     }
 

@@ -26,14 +26,16 @@ pub(super) struct Piece {
     /// The bytes that cannot be evicted.
     pub kept: f64,
     pub load: f64,
+    /// It holds the unsharded databases, and cannot move.
+    pub is_pinned: bool,
     /// The index of its source, and its share of that source's bytes.
     pub source: Option<(usize, f64)>,
 }
 
 impl Piece {
-    /// Whether the slot has neither keys nor requests.
+    /// Whether the slot has neither keys nor requests, and can move.
     pub fn is_empty(&self) -> bool {
-        self.bytes <= EMPTY_SLOT_BYTES && self.load <= 0.0
+        self.bytes <= EMPTY_SLOT_BYTES && self.load <= 0.0 && !self.is_pinned
     }
 }
 
@@ -56,7 +58,12 @@ impl Shard {
     /// The shards of these primaries, as the draft has them so far. Nodes in `leaving` do not limit their capacity.
     pub fn all(draft: &Draft, ids: &[NodeId], leaving: &[NodeId]) -> Vec<Shard> {
         let (weights, layout) = (&*draft.weights, &draft.layout);
-        let pieces = pieces(weights);
+        let (pieces, has_home) = (pieces(weights), layout.home().is_some());
+        let piece = |slot| {
+            let (bytes, is_pinned) = (EMPTY_SLOT_BYTES, has_home && slot == Slot::HOME);
+            let empty = Piece { slot, bytes, kept: 0.0, load: 0.0, is_pinned, source: None };
+            pieces.get(&slot).map_or(empty, |measured| Piece { is_pinned, ..*measured })
+        };
         // A node without a limit has no more memory than the others, as far as is known.
         let largest = weights.limits.values().filter_map(|it| it.capacity).max();
         let shard = |id: &NodeId| {
@@ -69,14 +76,9 @@ impl Shard {
                 .sources
                 .iter()
                 .find(|it| !it.slots.is_empty() && it.slots.difference(&slots).is_empty());
-            let empty =
-                |slot| Piece { slot, bytes: EMPTY_SLOT_BYTES, kept: 0.0, load: 0.0, source: None };
             Shard {
                 id: *id,
-                pieces: slots
-                    .iter()
-                    .map(|slot| pieces.get(&slot).copied().unwrap_or(empty(slot)))
-                    .collect(),
+                pieces: slots.iter().map(piece).collect(),
                 capacity: capacity.map_or(UNLIMITED, |bytes| bytes.max(1) as f64),
                 busy_load: weights.limits.get(id).map_or(f64::MAX, |it| it.busy_load),
                 fullness: own.map_or(Fullness::Room, |source| source.fullness),
@@ -97,8 +99,9 @@ impl Shard {
     /// Its pieces in the order in which it gives away `amount`: heavy ones first, and then from the highest slot down, which keeps
     /// ranges whole.
     pub fn offer(&self, weigh: Weigh, amount: f64) -> Vec<Piece> {
+        let movable = self.pieces.iter().rev().filter(|piece| !piece.is_pinned);
         let (mut heavy, light): (Vec<Piece>, Vec<Piece>) =
-            self.pieces.iter().rev().partition(|piece| weigh(piece) > amount * HEAVY_PART);
+            movable.partition(|piece| weigh(piece) > amount * HEAVY_PART);
         heavy.compact_sort_by(|a, b| weigh(b).total_cmp(&weigh(a)));
         heavy.extend(light);
         heavy
@@ -137,7 +140,14 @@ fn pieces(weights: &Weights) -> BTreeMap<Slot, Piece> {
             let load = weights.load.get(&slot).copied().unwrap_or(0.0);
             pieces.insert(
                 slot,
-                Piece { slot, bytes, kept, load, source: Some((index, bytes / all)) },
+                Piece {
+                    slot,
+                    bytes,
+                    kept,
+                    load,
+                    is_pinned: false,
+                    source: Some((index, bytes / all)),
+                },
             );
         }
     }

@@ -5,6 +5,7 @@
 
 mod checks;
 mod comparison;
+mod databases;
 mod groups;
 mod indexes;
 mod options;
@@ -18,7 +19,6 @@ mod whole;
 
 use std::collections::BTreeMap;
 
-use larder_base::Slot;
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Health};
 use larder_persist::rdb::Entry;
@@ -71,6 +71,8 @@ pub struct Wanted<'a> {
     pub users: Extent<'a>,
     /// The options of the backup, with its key groups.
     pub options: Extent<'a>,
+    /// The backup's unsharded databases become unsharded in the target, where that deletes no key.
+    pub adopts_unsharded: bool,
     /// The users of the target's set-up also accept their passwords of the backup.
     pub old_logins: bool,
     /// Whether the target's profile holds the password of a user.
@@ -88,6 +90,7 @@ impl Wanted<'_> {
             users: Extent::Nothing,
             options: Extent::Nothing,
             old_logins: false,
+            adopts_unsharded: true,
             is_in_profile: &|_| false,
             is_declared_in_profile: &|_| false,
         }
@@ -120,7 +123,12 @@ pub fn restore(
     let settings::Steps { before_keys, after_keys, early_options } =
         settings::plan(session, source, wanted)?;
     let mut plan = match wanted.data {
-        Some(existing) => plan_data(session, source, existing, before_keys, &early_options)?,
+        Some(existing) => {
+            let mut early = databases::plan(session, source, wanted)?;
+            early.tasks.extend(before_keys.tasks);
+            early.warnings.extend(before_keys.warnings);
+            plan_data(session, source, existing, early, &early_options)?
+        }
         None => before_keys,
     };
     let Plan { tasks, warnings } = after_keys;
@@ -143,8 +151,12 @@ pub(crate) fn check_files(
 
 fn open(session: &mut Session, places: &[Place], wanted: Wanted<'_>) -> Result<Source, Failure> {
     session.operator.progress("Verifying the files.");
+    let survey = session.survey().clone();
+    let unsharded = &|saved| databases::of_target(&survey, wanted, saved);
     let source = match wanted.data {
-        Some(_) => Source::verify(places, now(), &mut |text| session.operator.progress(text)),
+        Some(_) => {
+            Source::verify(places, now(), unsharded, &mut |text| session.operator.progress(text))
+        }
         None => Source::without_data(places),
     };
     let source = source.map_err(|it| it.or_advise("Name a sound backup, or sound RDB files."))?;
@@ -155,7 +167,7 @@ fn open(session: &mut Session, places: &[Place], wanted: Wanted<'_>) -> Result<S
     Ok(source)
 }
 
-/// `settings` are the steps that set the `planned` options before the keys arrive.
+/// `settings` are the steps that set the unsharded databases and the `planned` options before the keys arrive.
 fn plan_data<'a>(
     session: &mut Session,
     source: &'a Source,
@@ -192,6 +204,7 @@ fn plan_data<'a>(
         plan.tasks.push(Task::new(text, flush));
     }
     plan.tasks.extend(settings.tasks);
+    plan.warnings.extend(settings.warnings);
     // Before the keys, because a full node refuses FUNCTION LOAD.
     if !source.libraries.is_empty() {
         let names = source
@@ -221,7 +234,10 @@ fn plan_data<'a>(
         write_keys(session, source, existing)
     }));
     let text = "Wait for the replicas, and check that no primary has changed meanwhile";
-    plan.tasks.push(Task::new(text, move |session| confirm(session, &terms, evicted)));
+    plan.tasks.push(Task::new(text, move |session| {
+        confirm(session, &terms, evicted)?;
+        databases::require_unchanged(session, source)
+    }));
     Ok(plan)
 }
 
@@ -359,7 +375,7 @@ fn in_batches(
         if !source.databases.contains(&entry.db) {
             return Ok(());
         }
-        let slot = Slot::of_key(&entry.key);
+        let slot = source.unsharded.routing_slot(entry.db, &entry.key);
         let found = batches.iter_mut().find(|(owner, _)| owner.slots.contains(slot));
         let (owner, batch) = found
             .ok_or_else(|| Failure::passing(format!("Slot {} has no primary.", slot.get())))?;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 
-use larder_base::{Millis, Slot, SlotTable};
+use larder_base::{DatabaseSet, Millis, Slot, SlotTable};
 use larder_cluster::SlotSet;
 use larder_persist::rdb::Entry;
 use larder_store::ValueRef;
@@ -37,7 +37,9 @@ pub struct Source {
     /// The number of keys, with those that have expired.
     pub keys: u64,
     pub expired: u64,
-    /// For each slot, about the memory that its keys take.
+    /// The unsharded databases of the target, by the time that the keys are written.
+    pub unsharded: DatabaseSet,
+    /// For each routing slot, about the memory that its keys take.
     pub slot_bytes: SlotTable<Amount>,
     pub databases: BTreeSet<u64>,
     pub has_field_ttl: bool,
@@ -68,25 +70,32 @@ struct Listed {
 
 impl Listed {
     fn plain(file: Place) -> Listed {
-        Listed { snapshot: Snapshot { file, slots: SlotSet::all(), checksum: None }, keys: None }
+        let (slots, unsharded) = (SlotSet::all(), DatabaseSet::EMPTY);
+        Listed { snapshot: Snapshot { file, slots, unsharded, checksum: None }, keys: None }
     }
 
-    fn of(shard: &Shard, folder: &Place) -> Listed {
+    fn of(shard: &Shard, unsharded: DatabaseSet, folder: &Place) -> Listed {
         let checksum = Some(Checksum { bytes: shard.bytes, sha256: shard.sha256.clone() });
-        let snapshot =
-            Snapshot { file: folder.join(&shard.file), slots: shard.slot_set(), checksum };
+        let snapshot = Snapshot {
+            file: folder.join(&shard.file),
+            slots: shard.slot_set(),
+            unsharded,
+            checksum,
+        };
         Listed { snapshot, keys: Some(shard.keys) }
     }
 }
 
 impl Source {
-    /// Reads backups, folders of RDB files and single RDB files.
+    /// Reads backups, folders of RDB files and single RDB files. `unsharded` turns the backups' list into that of the target.
     pub fn verify(
         places: &[Place],
         now: Millis,
+        unsharded: &dyn Fn(DatabaseSet) -> DatabaseSet,
         progress: &mut dyn FnMut(&str),
     ) -> Result<Source, Failure> {
         let (mut source, listed) = Source::find(places)?;
+        source.unsharded = unsharded(source.saved_unsharded());
         for backup in &source.backups {
             let encoded = backup.manifest.settings.encoded_indexes();
             let place = &backup.folder;
@@ -130,6 +139,7 @@ impl Source {
             keys: 0,
             expired: 0,
             slot_bytes: SlotTable::default(),
+            unsharded: DatabaseSet::EMPTY,
             databases: BTreeSet::new(),
             has_field_ttl: false,
             has_tags: false,
@@ -157,8 +167,8 @@ impl Source {
         for member in series::members(folder, &names)? {
             match member.state()? {
                 State::Complete(manifest) => {
-                    let listed = manifest.shards.iter().map(|it| Listed::of(it, &member.folder));
-                    let listed = listed.collect();
+                    let listed = |shard| Listed::of(shard, manifest.unsharded(), &member.folder);
+                    let listed = manifest.shards.iter().map(listed).collect();
                     self.backups.push(Backup { folder: member.folder, manifest });
                     return Ok(listed);
                 }
@@ -190,6 +200,11 @@ impl Source {
         Ok(listed)
     }
 
+    /// The databases that were unsharded where a backup was taken.
+    pub fn saved_unsharded(&self) -> DatabaseSet {
+        self.backups.iter().flat_map(|backup| backup.manifest.unsharded().iter()).collect()
+    }
+
     /// The number of files.
     pub fn files(&self) -> usize {
         self.snapshots.len()
@@ -213,7 +228,7 @@ impl Source {
             if (is_kept || is_expendable) && !values::has_expired(&entry, now) {
                 let size = values::Size::of(&entry).map_err(Failure::new)?;
                 let bytes = (entry.key.len() + size.bytes + KEY_OVERHEAD) as u64;
-                let amount = &mut slots[Slot::of_key(&entry.key)];
+                let amount = &mut slots[self.unsharded.routing_slot(db, &entry.key)];
                 if is_kept {
                     amount.kept += bytes;
                     amount.kept_with_ttl += entry.deadline.map_or(0, |_| bytes);
@@ -286,7 +301,7 @@ impl Source {
             return Ok(());
         }
         let size = values::Size::of(&entry)?;
-        let bytes = &mut self.slot_bytes[Slot::of_key(&entry.key)];
+        let bytes = &mut self.slot_bytes[self.unsharded.routing_slot(entry.db, &entry.key)];
         let all = (entry.key.len() + size.bytes + KEY_OVERHEAD) as u64;
         let without_ttl = if entry.deadline.is_none() { all } else { 0 };
         let movable = movable_bytes(entry.value.as_ref().type_name(), size.bytes as u64);

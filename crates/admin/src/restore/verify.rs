@@ -9,7 +9,7 @@ use crate::operation::Failure;
 /// # Errors
 /// A file is missing, damaged or unreadable.
 pub fn verify(place: &Place, progress: &mut dyn FnMut(&str)) -> Result<String, Failure> {
-    let source = Source::verify(std::slice::from_ref(place), now(), progress)?;
+    let source = Source::verify(std::slice::from_ref(place), now(), &|saved| saved, progress)?;
     let head = match source.backups.first() {
         Some(backup) => format!(
             "{}: sound. A backup that is {} old, with {}",

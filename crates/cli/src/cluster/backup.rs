@@ -101,6 +101,7 @@ impl Restore {
             declaration.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
         let is_declared = |part: &str| declaration.get(part).is_some_and(|it| !it.is_null());
         let wanted = Wanted {
+            adopts_unsharded: true,
             data: (!self.no_data).then_some(existing),
             users: self.extent(self.users),
             options: self.extent(self.options),

@@ -162,6 +162,12 @@ pub fn summary(layout: &Layout) -> String {
     let keepers = layout.nodes.iter().filter(|node| node.is_keeper).count();
     sizes.extend((keepers > 0).then(|| plural(keepers, "keeper")));
     sizes.extend(layout.is_no_loss.then(|| "no-loss mode".to_owned()));
+    let unsharded = layout.unsharded();
+    sizes.extend(match unsharded.iter().count() {
+        0 => None,
+        1 => Some(format!("database {unsharded} unsharded")),
+        _ => Some(format!("databases {unsharded} unsharded")),
+    });
     let subject = if layout.is_standalone { "standalone server" } else { "cluster" };
     let head = format!("The {subject} is {}: {}.", layout.verdict().name(), sizes.join(", "));
     let findings = layout.findings().into_iter().map(|it| format!("\n  - {}", it.sentence));

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use larder_base::DatabaseSet;
+
 use crate::profile::{Machine, State};
 
 #[derive(clap::Args)]
@@ -26,6 +28,9 @@ pub struct Arguments {
     /// The number of shards; the other machines are replicas [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     shards: Option<u16>,
+    /// The databases that stay whole on one shard, for job queues and other programs that need that; '' for none
+    #[arg(long, value_name = "N,...", value_parser = databases)]
+    unsharded_databases: Option<DatabaseSet>,
     /// A name or address at which applications reach the load balancer, besides localhost
     #[arg(long = "name", value_name = "HOST", value_parser = host)]
     names: Vec<String>,
@@ -102,6 +107,9 @@ impl Arguments {
             }
         }
         state.has_no_backups = self.backups.map_or(state.has_no_backups, |it| !it);
+        if let Some(databases) = self.unsharded_databases {
+            state.unsharded_databases = Some(databases.iter().collect());
+        }
         self.change_machines(&mut state)?;
         self.rotate_ca.map_or(Ok(()), |step| step.take(&mut state))?;
         Ok(state)
@@ -185,6 +193,10 @@ fn machine(text: &str) -> Result<Machine, String> {
         return Err("a zone has 1 to 64 letters, digits, dots, dashes or underscores".to_owned());
     }
     Ok(Machine { host: host(address)?, zone: zone.to_owned(), is_witness: false })
+}
+
+fn databases(text: &str) -> Result<DatabaseSet, &'static str> {
+    DatabaseSet::parse(text).ok_or("name the numbers of databases, as in 0 or 0,2")
 }
 
 fn witness(text: &str) -> Result<Machine, String> {

@@ -133,6 +133,10 @@ pub fn addresses(changes: &mut Changes) -> Result<(), String> {
     {
         fields.insert("witnesses".to_owned(), list(state.port, |it| it.is_witness));
     }
+    if let Some((fields, list)) = declaration.as_object_mut().zip(state.unsharded_databases.clone())
+    {
+        fields.insert("unshardedDatabases".to_owned(), list.into());
+    }
     changes.generate(DECLARATION_FILE, format!("{declaration:#}\n"), PUBLIC)?;
     let earlier = changes.profile.read("application/haproxy.cfg")?;
     changes.notes.extend(haproxy::notes(&state, earlier.as_deref()));

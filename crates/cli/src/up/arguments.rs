@@ -41,6 +41,9 @@ pub struct Arguments {
     /// Lose no acknowledged write in a failover; needs three nodes
     #[arg(long)]
     pub no_loss: bool,
+    /// Keep these databases whole on one shard, for job queues and other programs that need that
+    #[arg(long, value_name = "N,...", value_delimiter = ',', conflicts_with = "regions")]
+    pub unsharded_databases: Vec<u8>,
     /// Leave a node down after it has exited
     #[arg(long)]
     pub no_restart: bool,

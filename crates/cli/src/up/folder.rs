@@ -6,12 +6,13 @@ use std::fs;
 use std::io::Write;
 use std::path::Path;
 
+use larder_base::DatabaseSet;
 use larder_cluster::NodeId;
 use larder_cluster::bus::flags;
 use larder_cluster::nodes_conf::{NodeLine, NodesConf};
 use larder_cluster::roster::Saved;
 use larder_server::cluster::conf_file::ConfFile;
-use larder_server::server::held_settings::start::store_secret;
+use larder_server::server::held_settings::start::FirstSettings;
 
 use super::arguments::Arguments;
 use super::contents::{node_ports, record_defaults};
@@ -78,6 +79,19 @@ impl Stored {
         })
     }
 
+    /// The unsharded databases. Only a running cluster can change them.
+    pub fn unsharded(&self, wanted: DatabaseSet) -> Result<DatabaseSet, String> {
+        let all: DatabaseSet =
+            self.files.iter().flat_map(|(_, conf)| conf.unsharded.iter()).collect();
+        match wanted.iter().find(|db| !all.contains(*db)) {
+            None => Ok(all),
+            Some(db) => Err(format!(
+                "Database {db} of the cluster in this folder is sharded. Start it without --unsharded-databases, and run \
+                 `larder cluster database unshard ADDRESS {db}`."
+            )),
+        }
+    }
+
     /// Gives each node the zone that it had. The numbering of a new cluster would give other zones once its shape has changed.
     pub fn keep_zones(&self, layout: &mut Layout) {
         for (node, (_, conf)) in layout.nodes.iter_mut().zip(&self.files) {
@@ -121,6 +135,7 @@ pub fn create(layout: &Layout, options: &Options) -> Result<(), String> {
     record_defaults(&options.folder)?;
     // Every node gets the secret now, so that one which is down during the first change of the settings can catch up.
     let secret = larder_admin::operation::new_secret().map_err(|failure| failure.problem)?;
+    let settings = FirstSettings::new(&secret, layout.unsharded);
     for (index, node) in (0..).zip(&layout.nodes) {
         let (folder, path) = (options.node_folder(node.ports), options.nodes_conf(node.ports));
         let text = layout.nodes_conf(node, &options.network);
@@ -128,7 +143,7 @@ pub fn create(layout: &Layout, options: &Options) -> Result<(), String> {
             .and_then(|()| fs::File::create_new(&path)?.write_all(text.as_bytes()))
             .and_then(|()| fs::create_dir_all(&folder))
             .map_err(|error| format!("Can't write {}: {error}", path.display()))?;
-        store_secret(&options.node_config(index, &node.zone)?, &secret)?;
+        settings.store(&options.node_config(index, &node.zone)?)?;
     }
     Ok(())
 }

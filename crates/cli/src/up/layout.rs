@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use larder_base::{Rng, Slot};
+use larder_base::{DatabaseSet, Rng, Slot};
 use larder_cluster::bus::flags;
 use larder_cluster::nodes_conf::{ExtraFields, NodeLine, NodesConf};
 use larder_cluster::roster::{Candidate, Entry, KEEPERS_MIN, Mode, Saved, place_keepers};
@@ -75,6 +75,7 @@ pub struct Layout {
     /// All nodes: the primaries first, then their first replicas, and so on.
     pub nodes: Vec<Node>,
     pub shards: usize,
+    pub unsharded: DatabaseSet,
     /// The first roster, if the cluster begins with keepers.
     roster: Option<Saved>,
     rng: Rng,
@@ -107,7 +108,8 @@ impl Layout {
                 shard: usize::from(shard),
             });
         }
-        Ok(Layout { nodes, shards: usize::from(shards), roster: None, rng })
+        let unsharded = DatabaseSet::EMPTY;
+        Ok(Layout { nodes, shards: usize::from(shards), unsharded, roster: None, rng })
     }
 
     /// Whether only keepers let this cluster fail over: of one or two primaries, the survivors are no majority.
@@ -167,6 +169,7 @@ impl Layout {
             nodes: self.nodes.iter().map(line).collect(),
             current_epoch: self.shards as u64,
             roster: self.roster.clone(),
+            unsharded: self.unsharded,
             ..NodesConf::default()
         };
         conf.render()

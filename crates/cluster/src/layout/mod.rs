@@ -2,6 +2,7 @@
 //! survive. The tools, the status page, the metrics and the balancer all get their findings here. It must never know where
 //! the description comes from.
 
+mod databases;
 mod differences;
 mod findings;
 mod load;
@@ -15,6 +16,7 @@ mod work;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+pub use databases::Databases;
 pub use differences::{Definitions, Difference, Topic, differences};
 pub use findings::{Finding, Kind, Verdict};
 pub use larder_base::address::{Address, BadAddress};
@@ -102,6 +104,8 @@ pub struct Node {
     pub certificate_days: Option<u64>,
     /// Its running loads, syncs, saves and slot moves.
     pub work: Vec<Work>,
+    /// `None` unless it has been inspected, and is a cluster node of Larder 0.7 or later.
+    pub databases: Option<Databases>,
     /// Its recent requests.
     pub traffic: Traffic,
     /// A tool has begun to change the number of shards, and has not finished.
@@ -289,6 +293,7 @@ impl Node {
             is_member: true,
             has_never_synced: false,
             work: Vec::new(),
+            databases: None,
             traffic: Traffic::default(),
             is_resizing: false,
             has_old_program: false,

@@ -17,7 +17,7 @@ mod rotation;
 pub(super) mod secret;
 mod sentinels;
 mod side_effects;
-mod stored;
+pub(super) mod stored;
 mod trial;
 
 use larder_cluster::NodeId;

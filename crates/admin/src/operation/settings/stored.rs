@@ -29,7 +29,7 @@ const RETRY: Duration = Duration::from_millis(200);
 const SPREAD_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Refuses a cluster that cannot decide a change, and a node that runs but keeps the tool out.
-pub(super) fn require_majority(session: &Session) -> Result<(), Failure> {
+pub(in crate::operation) fn require_majority(session: &Session) -> Result<(), Failure> {
     let (survey, layout) = (session.survey(), session.layout());
     session.require_inspected(|node| survey.state(node.id).is_some_and(|it| it.is_refusing))?;
     let problem = match layout.is_standalone {
@@ -135,9 +135,20 @@ fn store_and_wait(session: &mut Session, changes: &[Change]) -> Result<Option<St
 
 /// Returns the node that has stored the batch.
 fn store(session: &mut Session, changes: &[Change]) -> Result<NodeId, Failure> {
+    submit(session, |session, full| {
+        Ok((coordinator(session, full)?, request(session, "CHANGE", changes)?))
+    })
+}
+
+/// Sends SETTINGS CHANGE until a node has stored it, and returns that node. `next` gives the node and the words of each attempt,
+/// and is told which nodes have full disks.
+pub(in crate::operation) fn submit(
+    session: &mut Session,
+    next: impl Fn(&mut Session, &[NodeId]) -> Result<(NodeId, Vec<String>), Failure>,
+) -> Result<NodeId, Failure> {
     let (begun, mut full) = (Instant::now(), Vec::new());
     loop {
-        let (id, request) = (coordinator(session, &full)?, request(session, "CHANGE", changes)?);
+        let (id, request) = next(session, &full)?;
         let address = session.node(id)?.address.clone();
         let result = session.pool.connection(&address).and_then(|connection| {
             connection.set_timeout(CHANGE_TIMEOUT);
@@ -183,7 +194,7 @@ fn coordinator(session: &Session, full: &[NodeId]) -> Result<NodeId, Failure> {
 }
 
 /// Every node that both the tool and `source` reach has the settings of `source`.
-fn spread(survey: &Survey, source: NodeId) -> Option<String> {
+pub(in crate::operation) fn spread(survey: &Survey, source: NodeId) -> Option<String> {
     let digest = |id| survey.info(id).map(|info| info.text("settings_digest"));
     let is_cut_off = |id| {
         let line = survey.state(source).and_then(|state| state.line(id));

@@ -4,6 +4,7 @@
 //! metrics and the manual's page of findings all derive from the rows.
 
 mod availability;
+mod databases;
 mod nodes;
 mod notices;
 mod settings;
@@ -72,7 +73,9 @@ pub struct Finding {
 impl Kind {
     /// All kinds of findings.
     pub fn all() -> impl Iterator<Item = &'static Kind> {
-        [availability::KINDS, nodes::KINDS, settings::KINDS, notices::KINDS].into_iter().flatten()
+        [availability::KINDS, nodes::KINDS, databases::KINDS, settings::KINDS, notices::KINDS]
+            .into_iter()
+            .flatten()
     }
 
     /// The fields of INFO that findings read from [`Node::reports`].

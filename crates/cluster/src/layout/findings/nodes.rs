@@ -223,20 +223,6 @@ pub(super) const KINDS: &[Kind] = &[
         }),
     },
     Kind {
-        name: "crossslot_errors",
-        verdict: Verdict::AtRisk,
-        meaning: "Clients keep getting `CROSSSLOT`, because their requests use keys of several slots.",
-        cure: "Give those keys a common hash tag, set the option that the error names, or return to one shard.",
-        find: Find::Once(|layout| {
-            let nodes = layout.names_of(|node| node.traffic.refuses_cross_slot);
-            let nodes = nodes.filter(|_| layout.is_sharded())?;
-            Some(format!(
-                "Clients of {nodes} keep getting CROSSSLOT errors, because their requests use keys of several slots at once. Give those \
-                 keys a common hash tag, set the option that the error names, or return to one shard."
-            ))
-        }),
-    },
-    Kind {
         name: "certificate_expiring",
         verdict: Verdict::AtRisk,
         meaning: "A certificate expires within 30 days. `INFO tls` shows which.",

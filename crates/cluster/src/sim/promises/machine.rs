@@ -285,6 +285,7 @@ impl Machine {
             return DataReport::while_loading(disk.cannot_save(self.timers()));
         }
         DataReport {
+            unsharded: None,
             slots_with_keys: slots_of(process.last),
             offset: process.last.offset().0,
             history: Some(process.history.id),

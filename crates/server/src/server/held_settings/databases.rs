@@ -3,9 +3,12 @@
 //! A database changes its kind only while that changes the place of no key: with one shard, or while it is closed and empty. The
 //! list has a copy in nodes.conf, which holds for a database without an entry, as after the loss of the settings file.
 
+use std::hash::{BuildHasher, RandomState};
+
 use larder_base::DatabaseSet;
 use larder_cluster::nodes_conf::NodesConf;
-use larder_settings::{Key, Kind, Map};
+use larder_settings::map::ClusterId;
+use larder_settings::{Edit, Key, Kind, Map};
 use larder_store::DbIndex;
 
 use super::State;
@@ -13,6 +16,7 @@ use crate::cluster::conf_file::ConfFile;
 use crate::cluster::databases::enact;
 use crate::node::client_slots::Others;
 use crate::server::Server;
+use crate::system::clock::now;
 
 /// What an entry says about its database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,6 +45,19 @@ impl Mode {
 
 fn number(name: &[u8]) -> Option<u8> {
     u8::try_from(larder_base::number::parse_u64(name)?).ok()
+}
+
+/// The settings of a new cluster with these unsharded databases.
+pub fn first_map(unsharded: DatabaseSet) -> Map {
+    if unsharded.is_empty() {
+        return Map::default();
+    }
+    let value = Mode { is_unsharded: true, is_closed: false }.value();
+    let edit =
+        |db: u8| Edit { key: Kind::DATABASE.key(db.to_string().as_bytes()), value: value.clone() };
+    let random = u32::try_from(RandomState::new().hash_one(0) >> 32).ok();
+    let id = random.and_then(ClusterId::new).unwrap_or(ClusterId::MIN);
+    Map::default().edited(unsharded.iter().map(edit).collect(), [b'0'; 40], now().0, id)
 }
 
 /// Puts the entries in force before the workers serve.

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use larder_acl::Users;
+use larder_base::DatabaseSet;
 use larder_engine::restrictions::Restriction;
-use larder_settings::{Access, Key, Kind, Policy, Secret, Standing, Stored};
+use larder_settings::{Access, Key, Kind, Map, Policy, Secret, Standing, Stored};
 
 use super::{OPEN, Origins, State, conflicts, databases, indexes, options, users};
 use crate::config::rewrite::replace_file;
@@ -72,18 +73,33 @@ pub fn read(raw: &RawConfig, files: Config) -> Result<Starting, String> {
     Ok(Starting { origins, stored, state, config })
 }
 
-/// Gives a node that has not started yet the secret of its new cluster, unless one is configured.
-///
-/// # Errors
-/// If the settings file cannot be written.
-pub fn store_secret(config: &Config, secret: &[u8]) -> Result<(), String> {
-    if !config.cluster_secret.is_empty() {
-        return Ok(());
+/// What all nodes of a new cluster have before they start.
+pub struct FirstSettings {
+    secret: Option<Secret>,
+    map: Map,
+}
+
+impl FirstSettings {
+    /// The cluster's secret, and its unsharded databases.
+    #[must_use]
+    pub fn new(secret: &[u8], unsharded: DatabaseSet) -> FirstSettings {
+        FirstSettings { secret: Secret::new(secret), map: databases::first_map(unsharded) }
     }
-    let path = Path::new(&config.dir).join(file_of(config));
-    let stored = Stored { secret: Secret::new(secret), ..Stored::default() };
-    replace_file(&path, |_| Ok(stored.encode()))
-        .map_err(|error| format!("Can't write {}: {error}", path.display()))
+
+    /// Writes the settings file of a node. It holds the secret only if none is configured.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn store(&self, config: &Config) -> Result<(), String> {
+        let secret = self.secret.clone().filter(|_| config.cluster_secret.is_empty());
+        let stored = Stored { secret, map: self.map.clone(), ..Stored::default() };
+        if stored == Stored::default() {
+            return Ok(());
+        }
+        let path = Path::new(&config.dir).join(file_of(config));
+        replace_file(&path, |_| Ok(stored.encode()))
+            .map_err(|error| format!("Can't write {}: {error}", path.display()))
+    }
 }
 
 /// Nodes that share a folder have different cluster configuration files, and need different settings files too.

@@ -1,0 +1,76 @@
+//! The findings about sharded and unsharded databases.
+
+use super::{Find, Kind, Verdict};
+use crate::layout::Health;
+
+/// Unsharded data is near the limit from this percentage of its node's room on.
+const FULL_PERCENT: u64 = 75;
+
+pub(super) const KINDS: &[Kind] = &[
+    Kind {
+        name: "crossslot_errors",
+        verdict: Verdict::AtRisk,
+        meaning: "Clients keep getting `CROSSSLOT` or a similar error, because their requests use keys of several slots.",
+        cure: "Run `larder cluster database list` to see who is refused, and give that program an unsharded database. A common hash \
+               tag, or the option that the error names, may do too.",
+        find: Find::Once(|layout| {
+            let nodes = layout.names_of(|node| node.traffic.refuses_cross_slot);
+            let nodes = nodes.filter(|_| layout.is_sharded())?;
+            Some(format!(
+                "Clients of {nodes} keep getting CROSSSLOT errors, because their requests use keys of several slots at once. `larder \
+                 cluster database list` shows who. Give that program an unsharded database, give its keys a common hash tag, or set \
+                 the option that the error names."
+            ))
+        }),
+    },
+    Kind {
+        name: "unsharded_data_large",
+        verdict: Verdict::AtRisk,
+        meaning: "The unsharded databases take three quarters of their shard's room. More shards cannot relieve them.",
+        cure: "Give that shard larger machines, or move the cache's entries to a sharded database.",
+        find: Find::Once(|layout| {
+            let home = layout.home()?;
+            let (bytes, room) = (home.databases?.unsharded_bytes, home.memory.room()?);
+            (bytes >= room / 100 * FULL_PERCENT).then(|| {
+                format!(
+                    "The unsharded databases ({}) take {} MiB of the {} MiB of primary {}, and more shards cannot relieve them. Give \
+                     that shard more memory, or move the cache's entries to a sharded database.",
+                    layout.unsharded(),
+                    bytes >> 20,
+                    room >> 20,
+                    home.name()
+                )
+            })
+        }),
+    },
+    Kind {
+        name: "database_closed",
+        verdict: Verdict::AtRisk,
+        meaning: "A database takes no writes, because its change between sharded and unsharded is running or was interrupted.",
+        cure: "Run `larder cluster database shard` or `unshard` for it. Either of them opens it again.",
+        find: Find::Many(|layout| {
+            let sentence = |db| {
+                format!(
+                    "Database {db} takes no writes while it changes between sharded and unsharded. If that command was interrupted, \
+                     run `larder cluster database shard` or `unshard` for it."
+                )
+            };
+            layout.closed().iter().map(sentence).collect()
+        }),
+    },
+    Kind {
+        name: "databases_differ",
+        verdict: Verdict::AtRisk,
+        meaning: "Some nodes do not know all unsharded databases, so no slot can move.",
+        cure: "Upgrade those nodes to Larder 0.7, or cure the finding about their settings.",
+        find: Find::Once(|layout| {
+            let all = layout.unsharded();
+            let nodes = layout.names_of(|node| {
+                node.health == Health::Up && node.databases.unwrap_or_default().unsharded != all
+            })?;
+            Some(format!(
+                "Not all of the unsharded databases ({all}) are known on {nodes}. Those nodes need Larder 0.7 and the cluster's settings."
+            ))
+        }),
+    },
+];
