@@ -300,6 +300,13 @@ def greeting_survives(stage: Stage, _block: Block) -> None:
 def two_shards(stage: Stage, _block: Block) -> None:
     eventually(lambda: stage.run("larder cluster status | grep 'healthy: 6 nodes, 2 shards, 3 zones'"))
     stage.run("larder cli 10.0.0.4:6379 mset $(seq -f 'page:%g text' 100)")
+    assert stage.run("larder cli 10.0.0.4:6379 -n 2 msetnx jobs 1 workers 2").strip() == "1"
+
+
+def unsharded_database(stage: Stage, _block: Block) -> None:
+    assert stage.run("larder cli rename jobs queue").strip() == "OK"
+    stage.run("larder cluster database list | grep '0 *unsharded *2 '")
+    stage.run("larder down")
 
 
 def compressed_values(stage: Stage, _block: Block) -> None:
