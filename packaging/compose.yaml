@@ -1,4 +1,6 @@
-# A Larder cluster of three shards with one replica each, on one machine. architecture/behaviour/containers.md explains how to use it.
+# A Larder cluster of three shards with one replica each, on one machine. It publishes no port.
+# Plain clients connect to larder-nodes:6380, and cluster clients to larder-nodes:6379. These are not the usual numbers.
+# To resize it, change the nodes and the numbers of `apply`. Delete a node's service only after `apply` has removed the node.
 # It needs the image, and the variables LARDER_PASSWORD and LARDER_CLUSTER_SECRET.
 name: larder
 

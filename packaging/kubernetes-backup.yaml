@@ -1,4 +1,4 @@
-# A daily backup of the cluster in kubernetes.yaml to an S3 bucket. architecture/behaviour/backups.md explains how to use it.
+# A daily backup of the cluster in kubernetes.yaml to an S3 bucket. docs/operate/backups.md lists the variables.
 # It needs a Secret named larder-backup with the store's variables, and a ConfigMap named larder-backup-ca with the key ca.crt.
 apiVersion: batch/v1
 kind: CronJob

@@ -1,4 +1,4 @@
-"""Checks the promise of architecture/behaviour/memory.md: runs each workload against a full cache, beside Valkey.
+"""Checks the promise of architecture/memory.md: runs each workload against a full cache, beside Valkey.
 
 `cargo xtask check memory` starts it. Resident memory must stay under the limit, nine tenths of the keys must stay at all times,
 and a client with small requests must see no error. Valkey's figures are only shown, and leave out its child processes.

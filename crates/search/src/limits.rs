@@ -1,4 +1,4 @@
-//! The bounds on definitions, queries and results. architecture/behaviour/search.md lists them.
+//! The bounds on definitions, queries and results.
 
 use larder_base::limits::{KIB, MIB};
 

@@ -1,5 +1,5 @@
 //! What every part of the server shares: the engine, the configuration, the workers' states and the exclusive section. It
-//! knows nothing of the storage tier, search, durability, replication or the cluster. ARCHITECTURE.md gives the
+//! knows nothing of the storage tier, search, durability, replication or the cluster. architecture/server.md gives the
 //! order of the locks.
 
 pub mod background;

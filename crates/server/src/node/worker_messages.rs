@@ -150,7 +150,7 @@ pub struct StandInState {
 /// One worker, as others see it. It shares no cache line with its neighbours.
 #[repr(align(128))]
 pub struct WorkerHandle {
-    /// The worker's state; the lock order in ARCHITECTURE.md says who may lock it when.
+    /// The worker's state; the lock order in architecture/server.md says who may lock it when.
     pub state: Mutex<WorkerState>,
     /// The stand-ins of the worker, for readers of metrics. The last one has the state.
     pub stand_ins: Mutex<Vec<Arc<StandInState>>>,

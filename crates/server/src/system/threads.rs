@@ -1,4 +1,4 @@
-//! Starts the server's threads. ARCHITECTURE.md lists their names.
+//! Starts the server's threads. architecture/server.md lists the main ones.
 
 use std::io;
 use std::thread::{Builder, JoinHandle, Scope, ScopedJoinHandle};

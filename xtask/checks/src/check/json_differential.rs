@@ -1,5 +1,5 @@
 //! `cargo xtask check json-differential`: random JSON commands on Larder and on the reference, in RESP2 and RESP3. Every reply is
-//! compared, and the documents after every write. [`Pair::excuse`] lists the deliberate differences, as architecture/behaviour/json-and-bloom.md does.
+//! compared, and the documents after every write. [`Pair::excuse`] lists the deliberate differences.
 
 use std::collections::BTreeMap;
 

@@ -2,7 +2,8 @@
 //!
 //! One server must give the replies of the reference, and three shards those of the one server. Without a reference, the replies
 //! that it gave to the first cases of one seed are compared by their digests. No reply is excused: the generators leave out the
-//! differences that architecture/behaviour/search.md lists, and say so where they do. For a few cases of long runs, [`corrections`] has the right reply.
+//! differences that tests/search/README.md lists, and say so where they do. For a few cases of long runs,
+//! [`corrections`] has the right reply.
 
 mod cases;
 mod corrections;

@@ -1,4 +1,5 @@
-//! Random BF commands on Larder and on the reference. It draws nothing that architecture/behaviour/json-and-bloom.md lists as a difference.
+//! Random BF commands on Larder and on the reference. It draws none of the deliberate differences: unknown or abbreviated
+//! options, sizes that overflow, COPY and keyspace events.
 
 use anyhow::{Result, ensure};
 use larder_base::Rng;
