@@ -45,11 +45,6 @@ fn obstacle(survey: &Survey) -> Option<String> {
         let (from, to) = (layout.name(open.from), layout.name(open.to));
         return Some(format!("Slots {} are moving from {from} to {to}.", ranges_text(&open.slots)));
     }
-    if let Some(db) = layout.closed().iter().next() {
-        return Some(format!(
-            "Database {db} is changing its kind, which `larder cluster database` completes."
-        ));
-    }
     if !layout.unassigned().is_empty() {
         return Some(format!("Slots {} have no primary.", ranges_text(&layout.unassigned())));
     }

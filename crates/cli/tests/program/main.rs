@@ -24,6 +24,7 @@ mod cluster;
 mod cluster_scripts;
 mod complete_copies;
 mod complete_files;
+mod databases;
 mod defragmentation;
 mod differing_nodes;
 mod ending;

@@ -7,7 +7,7 @@ use larder_testing::{Client, ClusterClient, Server, free_port, until};
 use crate::harness::operated::Operated;
 
 /// Nodes with forwarding ports, of which the first is a cluster of one shard. Returns that node's forwarding port too.
-fn one_shard(zones: &str, lines: &str) -> (Operated, u16) {
+pub fn one_shard(zones: &str, lines: &str) -> (Operated, u16) {
     let cluster = Operated::start(zones, lines);
     let ports: Vec<u16> = cluster.iter().map(|_| free_port()).collect();
     for (node, port) in cluster.iter().zip(&ports) {
@@ -52,7 +52,7 @@ fn a_second_shard_needs_consent_for_the_requests_that_it_would_refuse() {
     cluster.expect(&format!("{GROW} --dry-run"), 0, &["goes on working"]);
 
     client.ask(["EVAL", "return redis.call('SET', 'undeclared', 1)", "1", "declared"]);
-    let refusal = ["User default has sent EVAL", "Only a common hash tag"];
+    let refusal = ["User default has sent EVAL", "larder cluster database unshard @0 2"];
     cluster.expect(GROW, 1, &refusal);
     cluster.expect("add @0 @1 --replicas 0 --yes", 1, &refusal);
     cluster.expect(

@@ -4,7 +4,7 @@ use super::{Find, Kind, Verdict};
 use crate::layout::Health;
 
 /// Unsharded data is near the limit from this percentage of its node's room on.
-const FULL_PERCENT: u64 = 75;
+const FULL_PERCENT: u64 = 70;
 
 pub(super) const KINDS: &[Kind] = &[
     Kind {
@@ -26,7 +26,7 @@ pub(super) const KINDS: &[Kind] = &[
     Kind {
         name: "unsharded_data_large",
         verdict: Verdict::AtRisk,
-        meaning: "The unsharded databases take three quarters of their shard's room. More shards cannot relieve them.",
+        meaning: "The unsharded databases take 70 % of their shard's room. More shards cannot relieve them.",
         cure: "Give that shard larger machines, or move the cache's entries to a sharded database.",
         find: Find::Once(|layout| {
             let home = layout.home()?;

@@ -99,7 +99,10 @@ pub fn plan(
     args: Args<'_>,
     caller: &Caller,
 ) -> Result<Plan, CommandError> {
-    let refused = |reason: String| CommandError::new(format!("ERR {reason}"));
+    let refused = |reason: String| match reason.starts_with("TRYAGAIN ") {
+        true => CommandError::new(reason),
+        false => CommandError::new(format!("ERR {reason}")),
+    };
     let before = setup_in_force(server, map);
     let mut draft = Draft { server, map, before: &before, values: BTreeMap::new() };
     for change in parse(args)? {

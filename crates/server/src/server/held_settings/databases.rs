@@ -106,7 +106,7 @@ pub fn discard(server: &Server) {
 /// The entry after SETTINGS CHANGE DATABASE `name` `word`.
 ///
 /// # Errors
-/// Why this node refuses the change.
+/// Why this node refuses the change. A reason that passes by itself begins with TRYAGAIN.
 pub fn edit(
     server: &Server,
     map: &Map,
@@ -163,7 +163,7 @@ fn check_places(server: &Server, db: u8, before: Mode) -> Result<(), String> {
         && table.imports.is_empty()
         && server.cluster.slot_jobs.check_idle().is_ok();
     if !is_settled {
-        return Err("Slots are moving. Try again when that has ended".to_owned());
+        return Err("TRYAGAIN Slots are moving, so no database can change its kind".to_owned());
     }
     if table.own_slots.len() == larder_base::Slot::COUNT {
         return Ok(());
@@ -176,7 +176,7 @@ fn check_places(server: &Server, db: u8, before: Mode) -> Result<(), String> {
     }
     server.held_settings().member_with_other_map(true).map_or(Ok(()), |id| {
         Err(format!(
-            "The node {} is not known to have closed database {db}. Try again when it answers",
+            "TRYAGAIN The node {} is not known to have closed database {db}",
             id.escape_ascii()
         ))
     })
