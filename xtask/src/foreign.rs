@@ -32,6 +32,9 @@ pub const JOBS: Environment =
 /// Django with django-redis, and Celery.
 pub const APPLICATIONS: Environment =
     Environment { folder: "applications", requirements: "tests/applications/requirements.txt" };
+/// Those, and further programs that need one shard.
+pub const GROWTH: Environment =
+    Environment { folder: "growth", requirements: "tests/applications/growth-requirements.txt" };
 /// pymemcache, pylibmc and Django.
 pub const MEMCACHED_CLIENTS: Environment = Environment {
     folder: "clients/memcached",

@@ -49,6 +49,8 @@ enum Task {
     Flips(check::flips::Args),
     /// The conformance scripts through the forwarding port of three shards.
     Forwarding(check::forwarding::Args),
+    /// Programs that need one shard run in an unsharded database while the cluster grows, fails and shrinks.
+    Growth(larder_checks::Subject),
     /// Both tags of the image in target/package, under podman; needs root.
     Image(check::packages::ImageArgs),
     /// `larder import` between real servers under load.
@@ -118,6 +120,7 @@ fn main() -> Result<()> {
     match Task::parse() {
         Task::AofMatrix(args) => check::aof_matrix::run(&args),
         Task::Applications(args) => check::applications::run(&args),
+        Task::Growth(subject) => check::applications::growth::run(&subject),
         Task::Outages(args) => check::applications::outages::run(&args),
         Task::Sweeps(args) => check::applications::sweeps::run(&args),
         Task::BadInput(args) => check::bad_input::run(&args),

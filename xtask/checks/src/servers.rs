@@ -1,5 +1,6 @@
 //! The setups that several checks and measurements use, and ways to watch their servers.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -35,6 +36,15 @@ pub fn open_forwarding_port(node: &Server) -> Result<u16> {
     let port = free_port();
     node.try_ask(format!("CONFIG SET forward-port {port}"))?;
     Ok(port)
+}
+
+/// Makes the 16 databases of an empty cluster unsharded.
+pub fn unshard_all(program: &str, node: &Server) -> Result<()> {
+    let mut command = Command::new(program);
+    command.args(["cluster", "database", "unshard", &node.address(), "--yes"]);
+    let output = command.args((0..16).map(|db| db.to_string())).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
 }
 
 /// The owner of all slots, and a node without slots whose `port` is its forwarding port.

@@ -94,7 +94,7 @@ impl Coverage {
     fn add_check(&mut self, line: &str) -> Result<()> {
         self.add_check_kit()?;
         let task = match line.split(' ').next().unwrap_or(line) {
-            "outages" | "sweeps" => "applications".to_owned(),
+            "growth" | "outages" | "sweeps" => "applications".to_owned(),
             "helm" | "kubelets" => "manifests".to_owned(),
             "image" | "systemd" => "packages".to_owned(),
             task => task.replace('-', "_"),

@@ -472,6 +472,7 @@ pub const LONG: Tier = Tier {
                     "applications --without-valkey --only celery --rounds 2 hung-disk \
                  full-disk",
                 ),
+                Check("growth"),
                 Check("outages"),
                 Check("sweeps"),
             ],

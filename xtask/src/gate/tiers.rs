@@ -288,7 +288,9 @@ pub const CI: Tier = Tier {
             &[
                 Check("forwarding"),
                 Check("forwarding --one-shard"),
-                Check("differential --across-nodes --commands 30000"),
+                Check("forwarding --unsharded"),
+                Check("differential --across-nodes --commands 20000"),
+                Check("differential --across-nodes --unsharded --commands 10000"),
             ],
         )
         .covering(&[

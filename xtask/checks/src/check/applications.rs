@@ -2,6 +2,7 @@
 //! and through the same faults. tests/applications/README.md describes the method, and how to add to it.
 
 mod catalog;
+pub mod growth;
 mod load;
 pub mod outages;
 mod process;

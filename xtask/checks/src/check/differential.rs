@@ -130,6 +130,9 @@ pub struct Args {
     /// Use one shard, with each connection on the forwarding port of another node.
     #[arg(long)]
     across_nodes: bool,
+    /// With --across-nodes: use three shards whose databases are unsharded.
+    #[arg(long, requires = "across_nodes")]
+    unsharded: bool,
     /// Play only scripts and functions.
     #[arg(long, group = "subjects")]
     scripts: bool,
@@ -225,11 +228,13 @@ fn start_larder(args: &Args, options: &[&str]) -> Result<(Server, Vec<Server>)> 
     if !args.across_nodes {
         return Ok((servers::start(&args.subject.tested(), options)?, Vec::new()));
     }
-    let mut nodes = servers::forwarding_setup(&args.subject.tested())
-        .args(options)
-        .cluster(1, 2)
-        .try_start()?
-        .nodes;
+    let (subject, (shards, replicas)) =
+        (args.subject.tested(), if args.unsharded { (3, 0) } else { (1, 2) });
+    let setup = servers::forwarding_setup(&subject).args(options);
+    let mut nodes = setup.cluster(shards, replicas).try_start()?.nodes;
+    if args.unsharded {
+        servers::unshard_all(&subject, &nodes[0])?;
+    }
     for node in &mut nodes {
         node.port = servers::open_forwarding_port(node)?;
     }

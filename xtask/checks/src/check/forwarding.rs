@@ -25,6 +25,9 @@ pub struct Args {
     /// Uses one shard, and opens each connection of a script on another node.
     #[arg(long)]
     one_shard: bool,
+    /// Like --one-shard, but on three shards whose databases are unsharded.
+    #[arg(long, conflicts_with = "one_shard")]
+    unsharded: bool,
     /// The scripts to play, such as `string`; all by default.
     families: Vec<String>,
 }
@@ -34,6 +37,10 @@ pub fn run(args: &Args) -> Result<()> {
     let (subject, families) = (args.subject.tested(), &args.families);
     let (shards, replicas) = if args.one_shard { (1, 2) } else { (3, 1) };
     let mut cluster = servers::forwarding_setup(&subject).cluster(shards, replicas).try_start()?;
+    if args.unsharded {
+        servers::unshard_all(&subject, &cluster.nodes[0])?;
+    }
+    let takes_any_keys = args.one_shard || args.unsharded;
     let mut entry = cluster.nodes.pop().context("a replica")?;
     entry.port = servers::open_forwarding_port(&entry)?;
     let oracle = servers::start(&foreign::peer(Peer::Redis74)?, &[])?;
@@ -41,7 +48,8 @@ pub fn run(args: &Args) -> Result<()> {
     let ports = cluster
         .nodes
         .iter()
-        .filter(|_| args.one_shard)
+        .take(2)
+        .filter(|_| takes_any_keys)
         .map(servers::open_forwarding_port)
         .collect::<Result<_>>()?;
     let mut operator = Operator { others, ports, oracle: oracle.try_connect()? };
@@ -54,7 +62,7 @@ pub fn run(args: &Args) -> Result<()> {
         let (text, left_out) = script::reduced(
             &family,
             &std::fs::read_to_string(path)?,
-            args.one_shard,
+            takes_any_keys,
             &mut operator.oracle,
         )?;
         let (reduced, before) =

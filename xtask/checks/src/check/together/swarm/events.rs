@@ -3,6 +3,7 @@
 
 mod cluster;
 mod copies;
+mod databases;
 mod faults;
 mod import;
 pub mod regions;
@@ -62,6 +63,7 @@ pub const EVENTS: &[Event] = &[
     event("cluster-fix", &[], cluster::fix),
     event("cluster-keepers", &[], cluster::keepers),
     event("cluster-no-loss", &[], cluster::no_loss),
+    event("cluster-database", &[], databases::change_kind),
     event("cluster-config", &[], cluster::config),
     event("cluster-rotate-password", &[&[USERS]], cluster::rotate_password),
     event("settings-while-down", &[], settings::change_while_down),

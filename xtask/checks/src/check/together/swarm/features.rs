@@ -31,6 +31,8 @@ pub const KEEPERS: &str = "keepers";
 pub const NO_LOSS: &str = "no-loss";
 /// A second region, with the prefixes `s:` (shared) and `p:` (invalidate). Keys with `l:` stay local.
 pub const REGIONS: &str = "regions";
+/// Database 0, in which all clients work, is unsharded.
+pub const UNSHARDED: &str = "unsharded-database";
 pub const CACHE_TAGS: &str = "cache-tags";
 pub const AOF_EVERYSEC: &str = "aof-everysec";
 pub const AOF_ON_REPLICAS: &str = "aof-rely-on-replicas";
@@ -64,6 +66,7 @@ pub const FEATURES: &[Feature] = &[
     feature(KEEPERS, "failover", ""),
     feature(NO_LOSS, "failover", ""),
     feature(REGIONS, "regions", "region-tombstone-margin 2"),
+    feature(UNSHARDED, "databases", ""),
     feature(CACHE_TAGS, "tags", "cache-tags yes"),
     feature("zstd", "compression", "value-compression zstd"),
     feature("lz4", "compression", "value-compression lz4"),
@@ -92,7 +95,7 @@ pub const FEATURES: &[Feature] = &[
     feature(
         KEPT_KEYS,
         "memory",
-        "maxmemory-policy allkeys-adaptive\nkey-groups data db=0 keep \
+        "maxmemory-policy allkeys-adaptive\nkey-groups data db=0 keep others db=3 keep \
          filler prefix=l:{b}ballast prefix=l:{c}ballast prefix=l:{a}ballast prefix=l:{f}ballast prefix=l:{g}ballast prefix=l:{d}ballast",
     ),
     feature(NOEVICTION, "memory", "maxmemory-policy noeviction"),

@@ -67,7 +67,7 @@ impl Node {
             lines.push(format!("reader-{tls}port {}", Port::Reader.of(port)));
             lines.push(format!("sentinel-{tls}port {}", Port::Sentinel.of(port)));
             lines.push(format!(
-                "cluster-enabled yes\ncluster-node-timeout {}",
+                "cluster-enabled yes\ncluster-databases 4\ncluster-node-timeout {}",
                 NODE_TIMEOUT.as_millis()
             ));
         }

@@ -17,7 +17,7 @@ use super::app::App;
 use super::clients::{FORWARDING, Filler, WARM_UP_STEPS, Workload};
 use super::events::{Event, regions, snapshots, storage};
 use super::features::{
-    ALLKEYS_LRU, FULL, KEEPERS, NO_LOSS, NOEVICTION, ONE_SHARD, REGIONS, TLS, USERS,
+    ALLKEYS_LRU, FULL, KEEPERS, NO_LOSS, NOEVICTION, ONE_SHARD, REGIONS, TLS, UNSHARDED, USERS,
 };
 use super::ledger::{Keeps, Promise};
 use super::node::Recipe;
@@ -134,6 +134,9 @@ impl Round {
                 "cluster create {nodes} --replicas {replicas} --allow-risk{mode}"
             ))?;
             world.stage.state().is_no_loss = features.has(NO_LOSS);
+            if features.has(UNSHARDED) {
+                world.tool(&format!("cluster database unshard {} 0", world.address(HOME)))?;
+            }
             if features.has(KEEPERS) {
                 world.tool(&format!("cluster keepers {} on", world.address(HOME)))?;
             }

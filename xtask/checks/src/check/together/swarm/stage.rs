@@ -124,7 +124,12 @@ impl Stage {
 
     /// Connects to the usual port with all rights.
     pub fn admin(&self, node: u16) -> Result<Client> {
-        let mut wire = self.open(node, Port::Usual)?;
+        self.admin_at(node, Port::Usual)
+    }
+
+    /// The same for any port.
+    pub fn admin_at(&self, node: u16, port: Port) -> Result<Client> {
+        let mut wire = self.open(node, port)?;
         if self.has_users {
             wire.try_ask(format!("AUTH admin {PASSWORD}"))?;
         }

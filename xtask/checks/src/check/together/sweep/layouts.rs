@@ -188,6 +188,15 @@ impl Launcher {
         self.cluster(2, |cluster| cluster)
     }
 
+    /// Two primaries whose databases are all unsharded.
+    pub fn unsharded(&self) -> Result<Layout> {
+        let layout = self.two_shards()?;
+        let all: Vec<String> = (0..16).map(|db| db.to_string()).collect();
+        let (node, all) = (layout.nodes[0].server.address(), all.join(","));
+        self.tool(&format!("cluster database unshard {node} {all} --yes"))?;
+        Ok(layout)
+    }
+
     /// Two primaries, and a replica of the first.
     pub fn two_shards_and_replica(&self) -> Result<Layout> {
         Ok(Layout { is_replicated: true, ..self.cluster(2, |cluster| cluster.replica_of(0))? })

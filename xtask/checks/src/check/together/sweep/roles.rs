@@ -92,6 +92,10 @@ pub const ROLES: &[Role] = &[
         name: "other-shard", layout: Launcher::two_shards, node: 1, prefixes: ["l:{b}", "l:{c}"], spans_slots: true,
         refusals: &[IN_CLUSTER, SHARDED, ELSEWHERE, CROSS_SLOT], ..LONE
     },
+    Role {
+        name: "unsharded-elsewhere", layout: Launcher::unsharded, node: 1, prefixes: ["l:{b}", "l:{a}"],
+        ports: &[Forwarding, Memcached, Reader], refusals: &[IN_CLUSTER], ..LONE
+    },
     Role { name: "without-slots", layout: Launcher::one_shard, node: 1, refusals: &[IN_CLUSTER, ELSEWHERE], ..LONE },
     Role {
         name: "importing", layout: Launcher::importing, prelude: Some("ASKING"), is_never_forwarded: crosses_databases,

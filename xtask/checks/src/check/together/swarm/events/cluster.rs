@@ -107,8 +107,9 @@ fn any_move(world: &mut World) -> Result<Move> {
     }
     let tag = world.pick(&TAGS)?;
     let primaries = shards.iter().map(|shard| shard.primary);
+    // A channel follows its slot, which a key of an unsharded database does not.
     let (owners, others): (Vec<u16>, Vec<u16>) =
-        primaries.partition(|port| world.ask(*port, &format!("EXISTS {tag}")).is_ok());
+        primaries.partition(|port| world.ask(*port, &format!("SPUBLISH {tag} x")).is_ok());
     match owners[..] {
         [source] => Ok(Move {
             slot: Slot::of_key(tag.as_bytes()).get(),
@@ -140,6 +141,16 @@ fn await_move(world: &mut World, source: u16) -> Result<()> {
         }
         Ok(())
     })
+}
+
+/// Runs `meanwhile` once a slot has begun to move, and waits for the end of that move.
+pub fn beside_move(
+    world: &mut World,
+    meanwhile: impl FnOnce(&mut World) -> Result<()>,
+) -> Result<()> {
+    let source = begin_move(world)?.source;
+    meanwhile(world)?;
+    await_move(world, source)
 }
 
 /// The source or the target of a slot move is paused until the other gives up.
