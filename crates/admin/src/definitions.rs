@@ -251,6 +251,8 @@ impl Pool {
             found.extend(self.conflicts(survey));
         }
         survey.layout.differences = found;
+        survey.layout.unlinked_region =
+            self.expected_region.as_ref().and_then(|it| it.fault(survey));
         // A plan cannot rely on a node that it has not inspected, but a verdict knows that a starting node does not serve.
         for node in survey.layout.nodes.iter_mut().filter(|node| node.health == Health::Unknown) {
             if survey.states.get(&node.id).is_some_and(|state| state.is_starting) {

@@ -20,6 +20,8 @@ pub struct Pool {
     pub(crate) members: Vec<Address>,
     /// Whether a survey sends CLUSTER GETSLOTMIGRATIONS.
     pub(crate) asks_for_migrations: bool,
+    /// The region that [`Pool::compare`] expects the cluster to be.
+    pub expected_region: Option<crate::regions::ExpectedRegion>,
 }
 
 /// What is needed to open a connection.
@@ -60,6 +62,7 @@ impl Pool {
             connections: BTreeMap::new(),
             members: Vec::new(),
             asks_for_migrations: true,
+            expected_region: None,
         }
     }
 

@@ -234,7 +234,7 @@ struct Switch {
 pub fn run(arguments: &Arguments) -> ExitCode {
     let access = arguments.login.access();
     finish(match &arguments.action {
-        Action::Status(status) => return status::run(status, access),
+        Action::Status(status) => return status::run(status, access, &arguments.login),
         Action::Apply(apply)
             if apply.needs_profile() && matches!(arguments.login.profile(), Ok(None)) =>
         {

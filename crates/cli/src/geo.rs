@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use larder_admin::operation::{Failure, Outcome};
-use larder_admin::regions::{NamedRegion, Operation, Preparation, Status};
+use larder_admin::regions::{Joining, NamedRegion, Operation, Preparation, SharedKeys, Status};
 use larder_admin::{Access, Address, Pool};
 use larder_regions::Mode;
 
@@ -51,7 +51,7 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Add an empty region, or change the addresses of a region
+    /// Add a new or rebuilt region while its applications run, or change the addresses of a region
     AddRegion {
         /// Any server of any region, as HOST:PORT or a redis:// URL
         address: Address,
@@ -59,13 +59,29 @@ enum Action {
         #[arg(value_name = "NAME=HOST:PORT")]
         region: NamedRegion,
         #[command(flatten)]
+        keys: JoiningKeys,
+        #[command(flatten)]
         conduct: Conduct,
     },
-    /// Give linked profiles each other's present CAs and machines
+    /// Give linked profiles each other's present CAs and machines, and link a rebuilt region again
     Refresh {
         /// Also replace the password of the links
         #[arg(long)]
         new_password: bool,
+        #[command(flatten)]
+        keys: JoiningKeys,
+        #[command(flatten)]
+        conduct: Conduct,
+    },
+    /// Add, change or remove local and invalidate prefixes while the group runs; without any, complete an interrupted change
+    ChangePrefixes {
+        /// Any server of any region, as HOST:PORT or a redis:// URL
+        address: Address,
+        #[command(flatten)]
+        prefixes: Prefixes,
+        /// A prefix to take away; its keys then follow a shorter prefix, or stay local
+        #[arg(long, value_name = "PREFIX")]
+        remove: Vec<String>,
         #[command(flatten)]
         conduct: Conduct,
     },
@@ -90,12 +106,41 @@ pub struct Prefixes {
     /// Keys that each region fills itself, and whose deletions reach all regions; '' means all keys
     #[arg(long, value_name = "PREFIX")]
     invalidate: Vec<String>,
+    /// Keys that stay in their region although a shorter prefix matches them, such as locks
+    #[arg(long, value_name = "PREFIX")]
+    local: Vec<String>,
+}
+
+// No doc comment: clap would show it as the description of the command that includes the group.
+#[derive(Args)]
+struct JoiningKeys {
+    /// Add the shared keys of a joining region to the group; where both have a value, the group's stays
+    #[arg(long)]
+    merge_shared: bool,
+    /// Delete the shared keys of a joining region, in that region only
+    #[arg(long, conflicts_with = "merge_shared")]
+    drop_shared: bool,
+    /// Drop the invalidate keys of all regions, because the deletions in the joining region have not reached them
+    #[arg(long)]
+    drop_everywhere: bool,
+}
+
+impl JoiningKeys {
+    fn choices(&self) -> Joining {
+        let merged = self.merge_shared.then_some(SharedKeys::Merge);
+        let shared = merged.or(self.drop_shared.then_some(SharedKeys::Drop));
+        Joining { shared, drops_everywhere: self.drop_everywhere }
+    }
 }
 
 impl Prefixes {
     /// All prefixes with their modes.
     pub fn list(&self) -> Vec<(Vec<u8>, Mode)> {
-        let modes = [(&self.shared, Mode::Shared), (&self.invalidate, Mode::Invalidate)];
+        let modes = [
+            (&self.shared, Mode::Shared),
+            (&self.invalidate, Mode::Invalidate),
+            (&self.local, Mode::Local),
+        ];
         let rows = modes.into_iter().flat_map(|(all, mode)| all.iter().map(move |it| (it, mode)));
         rows.map(|(prefix, mode)| (prefix.clone().into_bytes(), mode)).collect()
     }
@@ -111,10 +156,15 @@ pub fn run(arguments: &Arguments) -> ExitCode {
                 .to_owned())
         }
         Action::Create { regions, prefixes, conduct } => create(login, regions, prefixes, conduct),
-        Action::AddRegion { address, region, conduct } => {
-            add_region(login, address, region, conduct)
+        Action::AddRegion { address, region, keys, conduct } => {
+            add_region(login, address, region, keys.choices(), conduct)
         }
-        Action::Refresh { new_password, conduct } => refresh(login, *new_password, conduct),
+        Action::Refresh { new_password, keys, conduct } => {
+            refresh(login, *new_password, keys.choices(), conduct)
+        }
+        Action::ChangePrefixes { address, prefixes, remove, conduct } => {
+            change_prefixes(login, address, prefixes, remove, conduct)
+        }
         Action::RemoveRegion { address, names, conduct } => {
             remove_regions(login, address, names, conduct)
         }
@@ -146,6 +196,7 @@ fn add_region(
     login: &Login,
     seed: &Address,
     given: &NamedRegion,
+    joining: Joining,
     conduct: &Conduct,
 ) -> Result<(), String> {
     let mut profiles = Profiles::open(login)?;
@@ -154,15 +205,34 @@ fn add_region(
     let steps =
         profiles.as_ref().map(|it| it.preparations(conduct.operator().0, false)).transpose()?;
     let region = named.as_ref().unwrap_or(given);
-    change(pool(login, profiles.as_ref())?, conduct, steps, |it| it.add_region(seed, region))
+    change(pool(login, profiles.as_ref())?, conduct, steps, |it| {
+        it.add_region(seed, region, joining)
+    })
 }
 
-fn refresh(login: &Login, renews: bool, conduct: &Conduct) -> Result<(), String> {
+fn refresh(login: &Login, renews: bool, joining: Joining, conduct: &Conduct) -> Result<(), String> {
     let profiles = Profiles::open(login)?
         .ok_or("This command is for linked profiles. Name them with --profile, and give no other login option.")?;
-    let (steps, seed) = (profiles.preparations(conduct.operator().0, renews)?, profiles.seed()?);
+    let steps = profiles.preparations(conduct.operator().0, renews)?;
     change(pool(login, Some(&profiles))?, conduct, Some(steps), |it| {
-        it.refresh(&seed, &profiles.named())
+        it.refresh(&profiles.named(), joining)
+    })
+}
+
+fn change_prefixes(
+    login: &Login,
+    seed: &Address,
+    prefixes: &Prefixes,
+    removed: &[String],
+    conduct: &Conduct,
+) -> Result<(), String> {
+    let profiles = Profiles::open(login)?;
+    if let Some(name) = profiles.iter().flat_map(|it| &it.missing).next() {
+        return Err(format!("The profile of region {name} is missing. Name it with --profile."));
+    }
+    let removed: Vec<_> = removed.iter().map(|prefix| prefix.clone().into_bytes()).collect();
+    change(pool(login, profiles.as_ref())?, conduct, None, |it| {
+        it.change_prefixes(seed, prefixes.list(), &removed)
     })
 }
 
@@ -238,8 +308,8 @@ fn show_status(login: &Login, address: &Address, json: bool) -> ExitCode {
     };
     say(&if json { format!("{:#}", serde_json::json!(status)) } else { table(&status) });
     ExitCode::from(match status.state() {
-        "up" => 0,
-        "syncing" => SYNCING,
+        "up" if !status.is_changing => 0,
+        "up" | "syncing" => SYNCING,
         _ => DOWN,
     })
 }
@@ -268,9 +338,15 @@ fn table(status: &Status) -> String {
         lines.iter_mut().zip(cells()).for_each(|(line, cell)| *line += &format!("{cell:width$}  "));
     }
     lines.push(String::new());
-    for (mode, patterns) in [("Shared", &status.shared), ("Invalidate", &status.invalidate)] {
+    for (mode, patterns) in
+        [("Shared", &status.shared), ("Invalidate", &status.invalidate), ("Local", &status.local)]
+    {
         lines.extend((!patterns.is_empty()).then(|| format!("{mode}: {}", patterns.join(" "))));
     }
+    lines.extend(status.is_changing.then(|| {
+        "A change of the prefixes is unfinished; `larder geo change-prefixes` completes it."
+            .to_owned()
+    }));
     let rules =
         status.regions.iter().filter_map(|it| Some(format!("{} in {}", it.rules?, it.name)));
     lines.push(format!("Merge rules: {}", rules.collect::<Vec<_>>().join(", ")));

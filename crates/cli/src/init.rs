@@ -142,7 +142,7 @@ fn say(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }
 
-fn shell_word(path: &Path) -> String {
+pub fn shell_word(path: &Path) -> String {
     let text = path.display().to_string();
     let is_plain = text.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
     if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }

@@ -79,7 +79,7 @@ pub fn run(
         has_others |= mode != Some(Mode::Shared);
         match (mode, invalidates) {
             (Some(Mode::Shared), _) => shared.push(key.name),
-            (None, _) | (_, Invalidates::Never) => {}
+            (None | Some(Mode::Local), _) | (_, Invalidates::Never) => {}
             // What a writable replica changes stays on that replica.
             (_, Invalidates::IfRemoved)
                 if !context.effects.are_wanted() || !is_live(&mut context.keys, key.name) => {}

@@ -92,6 +92,10 @@ pub trait Node {
     /// Screens a state from another region ([`State::screen`]) and merges it.
     fn receive(&mut self, key: &[u8], state: State, how: Arrival) -> Result<Received, LinkError>;
 
+    /// Merges the whole state that the group has for a shared key into a joining slot, and writes what only this region held
+    /// before it joined ([`State::contribution`]).
+    fn join(&mut self, key: &[u8], group: State) -> Result<Received, LinkError>;
+
     /// Applies [`State::prune`] to a key, and returns whether that changed it.
     fn prune(&mut self, key: &[u8], settled: Stamp, parts: &[u64]) -> Result<bool, LinkError>;
 
@@ -104,7 +108,10 @@ pub trait Node {
     /// Deletes the `invalidate` keys that these entries select, and then adds the entries to the log.
     fn invalidate(&mut self, entries: Invalidations) -> Result<(), LinkError>;
 
-    /// Deletes the `invalidate` keys of slots that have missed deletions, and then raises both their marks to `settled`.
+    /// Deletes the keys of these slots that a change of prefixes makes `invalidate` keys.
+    fn drop_newly_invalidated(&mut self, slots: &Slots) -> Result<(), LinkError>;
+
+    /// Deletes the `invalidate` keys of slots that may have missed deletions, and then raises both their marks to `settled`.
     fn recover(&mut self, slots: &Slots, settled: &SlotMap<Stamp>) -> Result<(), LinkError>;
 }
 

@@ -45,10 +45,29 @@ impl Evicted {
 }
 
 impl Mark {
-    /// The marks of a stale slot after its repair by a region with this `settled` mark.
+    /// The marks of a slot that has joined a running group with the keys that it held, and has not been compared since. No clock
+    /// gives such a low `have`, so the state needs no format of its own, and is saved, replicated and moved with those keys.
+    pub const JOINING: Mark = Mark {
+        have: Stamp::OLDEST,
+        settled: Stamp::NONE,
+        evicted: Evicted { with_ttl: Stamp::NONE, without_ttl: Stamp::NONE },
+    };
+
+    /// Whether the slot waits for its first comparison after a join.
+    pub fn is_joining(self) -> bool {
+        self.have == Mark::JOINING.have
+    }
+
+    /// Whether the slot has been in a regular exchange with all regions since it joined, started empty or was last repaired.
+    pub fn has_advanced(self) -> bool {
+        self.have > self.settled.max(Mark::JOINING.have.successor())
+    }
+
+    /// The marks of a stale or joining slot after its repair by a region with this `settled` mark.
     #[must_use]
     pub fn raised_to(self, settled: Stamp) -> Mark {
-        Mark { have: self.have.max(settled), settled: self.settled.max(settled), ..self }
+        let have = if self.is_joining() { self.have.successor() } else { self.have };
+        Mark { have: have.max(settled), settled: self.settled.max(settled), ..self }
     }
 }
 

@@ -14,6 +14,12 @@ const HEADER: &str = "larder-regions 1";
 /// An older release refuses settings with such a line and quotes it, so the line names the cure.
 const SECOND_RULES: &str = "rules 2 (needs Larder 0.2.0 or later)";
 const THIRD_RULES: &str = "rules 3 (needs Larder 0.6.0 or later)";
+/// Precedes `local` and `former` lines. A group that uses neither can still return to an older release.
+const NEW_PREFIXES: &str = "prefixes 2 (needs Larder 0.7.0 or later)";
+const FORMER: &str = "former";
+
+/// The start of some keys, and their mode.
+pub type Prefix = (Vec<u8>, Mode);
 
 /// How the keys of a prefix travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,16 +28,20 @@ pub enum Mode {
     Invalidate,
     /// Every region takes writes, and all converge.
     Shared,
+    /// Nothing travels, as for a key without a prefix. It takes keys out of a shorter prefix.
+    Local,
 }
 
 impl Mode {
-    const ALL: [Mode; 2] = [Mode::Invalidate, Mode::Shared];
+    /// All modes, in the order in which messages list them.
+    pub const ALL: [Mode; 3] = [Mode::Shared, Mode::Invalidate, Mode::Local];
 
     /// The word for the mode in settings and messages.
     pub fn name(self) -> &'static str {
         match self {
             Mode::Invalidate => "invalidate",
             Mode::Shared => "shared",
+            Mode::Local => "local",
         }
     }
 }
@@ -60,8 +70,11 @@ pub struct Settings {
     pub own_name: String,
     /// All regions, this one included.
     pub members: Vec<Member>,
-    /// The prefixes of keys in database 0 that travel, in ascending order. The longest match decides.
-    pub prefixes: Vec<(Vec<u8>, Mode)>,
+    /// The prefixes of keys in database 0, in ascending order. The longest match decides.
+    pub prefixes: Vec<Prefix>,
+    /// The earlier prefixes while a change is under way, and else none. Regions send by the new prefixes and receive by both, so
+    /// the invalidations that were on their way still arrive.
+    pub former: Vec<Prefix>,
     /// The merge rules in force. The servers raise them by themselves, without a new epoch.
     pub rules: Rules,
 }
@@ -98,6 +111,9 @@ impl fmt::Display for Origin {
 pub struct InvalidSettings(String);
 
 impl Settings {
+    /// The first release that knows `local` prefixes, changes of prefixes, and joins with keys.
+    pub const NEW_PREFIXES_SINCE: &str = "0.7.0";
+
     /// Begins a line of regions.conf that holds a region's name and the address of one of its servers.
     pub const SEEN: &str = "seen ";
 
@@ -122,7 +138,7 @@ impl Settings {
     /// The settings of a server that leaves its region, while the region stays in the group.
     #[must_use]
     pub fn left(&self) -> Settings {
-        Settings { members: Vec::new(), rules: Rules::First, ..self.clone() }
+        Settings { members: Vec::new(), former: Vec::new(), rules: Rules::First, ..self.clone() }
     }
 
     /// The origin of data that is written under these settings.
@@ -157,8 +173,49 @@ impl Settings {
     /// How a key of database 0 travels; `None` if it stays local.
     #[inline]
     pub fn mode_of(&self, key: &[u8]) -> Option<Mode> {
-        // Among the prefixes of one key, the longest sorts last.
-        self.prefixes.iter().rev().find(|(prefix, _)| key.starts_with(prefix)).map(|row| row.1)
+        mode_in(&self.prefixes, key)
+    }
+
+    /// The mode in which other regions may change a key. It differs from [`Settings::mode_of`] only during a change of prefixes.
+    pub fn received_mode_of(&self, key: &[u8]) -> Option<Mode> {
+        self.mode_of(key).or_else(|| mode_in(&self.former, key))
+    }
+
+    /// Whether the change of prefixes that is under way makes this an `invalidate` key. Its deletions did not travel before.
+    pub fn starts_to_invalidate(&self, key: &[u8]) -> bool {
+        self.is_changing()
+            && self.mode_of(key) == Some(Mode::Invalidate)
+            && mode_in(&self.former, key).is_none()
+    }
+
+    /// Whether the change that is under way does that to any key.
+    pub fn starts_to_invalidate_any(&self) -> bool {
+        self.prefixes.iter().chain(&self.former).any(|row| self.starts_to_invalidate(&row.0))
+    }
+
+    /// Whether a change of prefixes is under way.
+    pub fn is_changing(&self) -> bool {
+        !self.former.is_empty()
+    }
+
+    /// Whether only [`Settings::NEW_PREFIXES_SINCE`] and later releases can read these settings.
+    pub fn has_new_prefixes(&self) -> bool {
+        self.is_changing() || self.prefixes.iter().any(|row| row.1 == Mode::Local)
+    }
+
+    /// Refuses other prefixes under which any key would become or cease to be shared. Such a key would lack its stamps, or leave
+    /// them behind.
+    pub fn check_same_shared_keys(&self, other: &[Prefix]) -> Result<(), InvalidSettings> {
+        // A key has the modes of its longest prefix in either list, so the prefixes stand for all keys.
+        let is_shared = |prefixes, key| mode_in(prefixes, key) == Some(Mode::Shared);
+        let mut all = self.prefixes.iter().chain(other).map(|row| &row.0[..]);
+        match all.find(|key| is_shared(&self.prefixes, key) != is_shared(other, key)) {
+            Some(prefix) => Err(InvalidSettings(format!(
+                "keys that match {} would become or cease to be shared",
+                pattern(prefix)
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Whether a key that begins with these bytes can have this mode.
@@ -193,10 +250,17 @@ impl Settings {
         if !(1..=PREFIXES_MAX).contains(&self.prefixes.len()) {
             return refuse(format!("a group needs 1 to {PREFIXES_MAX} prefixes"));
         }
-        if !self.prefixes.is_sorted_by(|a, b| a.0 < b.0) {
+        if [&self.prefixes, &self.former].iter().any(|it| !it.is_sorted_by(|a, b| a.0 < b.0)) {
             return refuse("a prefix is listed twice".to_owned());
         }
-        Ok(())
+        if self.prefixes.iter().all(|row| row.1 == Mode::Local) {
+            return refuse("a group needs a shared or an invalidate prefix".to_owned());
+        }
+        match self.former.len() {
+            0 => Ok(()),
+            1..=PREFIXES_MAX => self.check_same_shared_keys(&self.former),
+            _ => refuse(format!("a group has at most {PREFIXES_MAX} former prefixes")),
+        }
     }
 
     /// The prefixes of one mode for people to read, each followed by `*`.
@@ -209,6 +273,7 @@ impl Settings {
         match *line.split(' ').collect::<Vec<_>>() {
             _ if line == SECOND_RULES => self.rules = Rules::Second,
             _ if line == THIRD_RULES => self.rules = Rules::Third,
+            _ if line == NEW_PREFIXES => {}
             ["group", number] => self.group = u64::from_str_radix(number, 16).ok()?,
             ["epoch", number] => self.epoch = number.parse().ok()?,
             ["self", name] => name.clone_into(&mut self.own_name),
@@ -218,10 +283,8 @@ impl Settings {
                 joined: joined.parse().ok()?,
                 addresses: addresses.split(',').map(str::to_owned).collect(),
             }),
-            [mode, pattern] => {
-                let mode = Mode::ALL.into_iter().find(|known| known.name() == mode)?;
-                self.prefixes.push((prefix_of(pattern)?, mode));
-            }
+            [FORMER, mode, pattern] => self.former.push(read_prefix(mode, pattern)?),
+            [mode, pattern] => self.prefixes.push(read_prefix(mode, pattern)?),
             _ => return None,
         }
         Some(())
@@ -240,8 +303,12 @@ impl fmt::Display for Settings {
         for Member { name, id, joined, addresses } in &self.members {
             writeln!(f, "region {name} {} {joined} {}", id.get(), addresses.join(","))?;
         }
-        let mut prefixes = self.prefixes.iter();
-        prefixes.try_for_each(|(prefix, mode)| writeln!(f, "{} {}", mode.name(), pattern(prefix)))
+        if self.has_new_prefixes() {
+            writeln!(f, "{NEW_PREFIXES}")?;
+        }
+        let line = |(prefix, mode): &Prefix| format!("{} {}", mode.name(), pattern(prefix));
+        self.prefixes.iter().try_for_each(|row| writeln!(f, "{}", line(row)))?;
+        self.former.iter().try_for_each(|row| writeln!(f, "{FORMER} {}", line(row)))
     }
 }
 
@@ -259,8 +326,20 @@ impl FromStr for Settings {
             settings.read_line(line).ok_or_else(unknown)?;
         }
         settings.prefixes.sort();
+        settings.former.sort();
         settings.check().map(|()| settings)
     }
+}
+
+#[inline]
+fn mode_in(prefixes: &[Prefix], key: &[u8]) -> Option<Mode> {
+    // Among the prefixes of one key, the longest sorts last.
+    let (_, mode) = prefixes.iter().rev().find(|(prefix, _)| key.starts_with(prefix))?;
+    (*mode != Mode::Local).then_some(*mode)
+}
+
+fn read_prefix(mode: &str, pattern: &str) -> Option<Prefix> {
+    Some((prefix_of(pattern)?, Mode::ALL.into_iter().find(|known| known.name() == mode)?))
 }
 
 /// Whether a text is a `host:port` that is safe in a line of settings.
@@ -297,6 +376,8 @@ fn prefix_of(pattern: &str) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use larder_base::rng::Rng;
+
     use super::*;
 
     const SAMPLE: &str = include_str!("../tests/data/regions-1.conf");
@@ -309,6 +390,54 @@ mod tests {
         assert_eq!(settings.mode_of(b"a b%:1"), Some(Mode::Invalidate));
         assert_eq!(settings.mode_of(b"page:count:1"), Some(Mode::Shared));
         assert_eq!(settings.mode_of(b"a"), None);
+    }
+
+    /// All keys of up to three letters a and b.
+    fn short_keys() -> Vec<Vec<u8>> {
+        let key = |length: u8, bits: u8| (0..length).map(|at| b'a' + (bits >> at & 1)).collect();
+        (0..4).flat_map(|length| (0..1 << length).map(move |bits| key(length, bits))).collect()
+    }
+
+    #[test]
+    fn a_change_is_accepted_exactly_if_it_keeps_the_shared_keys() {
+        let (mut rng, keys, mut accepted) = (Rng::new(1), short_keys(), 0);
+        for _ in 0..5000 {
+            let [prefixes, former] = [(); 2].map(|()| {
+                let mut rows = vec![(b"c".to_vec(), Mode::Invalidate)];
+                for key in keys.iter().filter(|key| key.len() < 3) {
+                    let mode = Mode::ALL.get(rng.below_usize(9));
+                    rows.extend(mode.map(|mode| (key.clone(), *mode)));
+                }
+                rows.sort();
+                rows
+            });
+            let old = Settings { prefixes: former.clone(), ..SAMPLE.parse().unwrap() };
+            let new = Settings { prefixes, former, ..old.clone() };
+            let shared = |it: &Settings, key| it.mode_of(key) == Some(Mode::Shared);
+            let is_same = keys.iter().all(|key| shared(&old, key) == shared(&new, key));
+            assert_eq!(new.to_string().parse().ok(), is_same.then(|| new.clone()));
+            if is_same {
+                accepted += 1;
+                let starts = keys.iter().any(|key| new.starts_to_invalidate(key));
+                assert_eq!(new.starts_to_invalidate_any(), starts);
+            }
+            let mut bytes = new.to_string().into_bytes();
+            let at = rng.below_usize(bytes.len());
+            bytes[at] ^= 1 << rng.below(8);
+            if let Ok(read) = String::from_utf8_lossy(&bytes).parse::<Settings>() {
+                assert_eq!(read.to_string().parse(), Ok(read));
+            }
+        }
+        assert!(accepted > 500, "{accepted}");
+    }
+
+    #[test]
+    fn a_local_prefix_overrides_a_shorter_one_and_names_its_release() {
+        let settings: Settings = format!("{SAMPLE}local page:lock:*").parse().unwrap();
+        assert_eq!(settings.mode_of(b"page:lock:1"), None);
+        assert_eq!(settings.mode_of(b"page:1"), Some(Mode::Invalidate));
+        assert!(!settings.may_have(Mode::Invalidate, b"page:lock:"));
+        assert!(settings.to_string().contains(Settings::NEW_PREFIXES_SINCE));
     }
 
     #[test]

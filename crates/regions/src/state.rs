@@ -5,6 +5,7 @@ mod encoding;
 mod evictions;
 mod fractions;
 mod history;
+mod joining;
 mod reactions;
 mod shares;
 #[cfg(test)]

@@ -1,16 +1,22 @@
-//! `create`, `add-region` and `remove-region`. Each works out the settings that all regions are to have, and sends them to the
+//! `create`, `add-region`, `refresh` and `remove-region`. Each works out the settings that all regions are to have, and sends them to the
 //! primaries that lack them.
+
+mod joining;
+mod prefixes;
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant, SystemTime};
 
 use larder_base::modules::VALUE_TYPES;
-use larder_regions::{Member, Mode, RegionId, Settings};
+use larder_regions::{Member, Mode, RegionId, Rules, Settings};
 
+use self::joining::KeyPlan;
+pub use self::joining::{Joining, SharedKeys};
 use super::{
-    NamedRegion, Primary, Servers, Status, addresses_of, group_at, known_addresses, member_servers,
-    scan, servers,
+    NamedRegion, OldNode, Primary, Servers, Status, addresses_of, group_at, known_addresses,
+    member_servers, servers,
 };
+use crate::backup::counted;
 use crate::operation::{Failure, Operator, Options, Outcome, Remedy};
 use crate::restore::values::shown;
 use crate::{Address, Pool, module_types};
@@ -50,9 +56,15 @@ struct Found {
     primaries: Vec<Primary>,
     /// A warning for each primary that is down, and so keeps its settings.
     passed_over: Vec<String>,
+    old_nodes: Vec<OldNode>,
+    keys: KeyPlan,
 }
 
 impl Found {
+    fn is_joining(&self) -> bool {
+        self.primaries.iter().any(Primary::is_joining)
+    }
+
     /// A region that is to be in the group. Only nodes that are down and own no slots may be missing.
     fn staying(name: &str, servers: Servers) -> Result<Found, Failure> {
         let passed_over = servers.missing.iter().map(|missing| {
@@ -61,9 +73,15 @@ impl Found {
                 missing.failure
             )
         });
-        let passed_over = passed_over.collect();
+        let (passed_over, old_nodes) = (passed_over.collect(), servers.old_nodes.clone());
         let primaries = servers.require(|missing| missing.owns_slots || missing.is_running)?;
-        Ok(Found { name: name.to_owned(), primaries, passed_over })
+        Ok(Found {
+            name: name.to_owned(),
+            primaries,
+            passed_over,
+            old_nodes,
+            keys: KeyPlan::default(),
+        })
     }
 
     /// A region that is to leave the group. Its servers may be down, but a server that runs has to be told.
@@ -95,7 +113,8 @@ impl Found {
             }
         };
         primaries.retain(|it| it.settings.group == group.group && it.settings.own_name == name);
-        Ok(Found { name: name.to_owned(), primaries, passed_over })
+        let (old_nodes, keys) = Default::default();
+        Ok(Found { name: name.to_owned(), primaries, passed_over, old_nodes, keys })
     }
 
     /// Refuses a server that may be a copy: it would get the change in place of the real region.
@@ -156,6 +175,14 @@ impl Operation<'_> {
                 group.members.iter_mut().for_each(|member| member.joined = group.epoch);
             }
         }
+        let seed = regions.first().and_then(|region| region.addresses.first());
+        // Once writes have settled, this is no interrupted run: a region has been rebuilt, and joins again.
+        let has_run = |it: &Primary| {
+            it.settings.group == group.group && it.info.number("region_settled_age_ms").is_some()
+        };
+        if found.iter().flat_map(|region| &region.primaries).any(has_run) {
+            return self.join(seed, group, found, Joining::default());
+        }
         self.check_documents(&found, &group)?;
         let has_keys = |region: &&Found| region.primaries.iter().any(|it| it.info.keys() > 0);
         let mut warnings = Vec::new();
@@ -165,23 +192,23 @@ impl Operation<'_> {
                     .to_owned(),
             );
         }
-        let seed = regions.first().and_then(|region| region.addresses.first());
+        prefixes::require_readers(&group, &found)?;
         let outcome = self.apply(&group, &found, warnings)?;
-        self.finish(outcome, seed)
+        self.finish(outcome, seed, &group, &found)
     }
 
-    /// Adds an empty region to the group of the server at `seed`, or gives a member new addresses.
+    /// Adds a new or rebuilt region to the group of the server at `seed`, or gives a member new addresses.
     ///
     /// # Errors
-    /// A region is unreachable, or the new one holds keys that travel.
-    pub fn add_region(&mut self, seed: &Address, new: &NamedRegion) -> Result<Outcome, Failure> {
+    /// A region is unreachable, or the new one holds shared keys and `joining` has no choice for them.
+    pub fn add_region(
+        &mut self,
+        seed: &Address,
+        new: &NamedRegion,
+        joining: Joining,
+    ) -> Result<Outcome, Failure> {
         let (mut group, mut found) = self.find_members(seed, std::slice::from_ref(&new.name))?;
-        let region = Found::staying(&new.name, servers(&mut self.pool, &new.addresses)?)?;
-        if region.primaries.iter().all(|primary| primary.settings.own().is_none()) {
-            region.primaries.iter().try_for_each(|primary| self.check_empty(primary, &group))?;
-        }
-        // The others list it first, so that they keep their tombstones for it.
-        found.push(region);
+        found.push(Found::staying(&new.name, servers(&mut self.pool, &new.addresses)?)?);
         let addresses: Vec<String> = new.addresses.iter().map(Address::to_string).collect();
         // A server refuses settings that are older than those of its last group.
         if group.member(&new.name).is_none_or(|member| member.addresses != addresses)
@@ -193,22 +220,31 @@ impl Operation<'_> {
                 None => group.members.push(new_member(&group, new)),
             }
         }
-        let outcome = self.apply(&checked(group)?, &found, Vec::new())?;
-        self.finish(outcome, Some(seed))
+        self.join(Some(seed), checked(group)?, found, joining)
     }
 
-    /// Gives all members of the group at `seed` these addresses.
+    /// Gives all members of a group these addresses, and links those again that were rebuilt.
     ///
     /// # Errors
-    /// A region is unreachable, the members are others, or a rebuilt region holds keys that travel.
-    pub fn refresh(&mut self, seed: &Address, regions: &[NamedRegion]) -> Result<Outcome, Failure> {
+    /// A region is unreachable, the members are others, or a rebuilt one holds shared keys and `joining` has no choice for them.
+    pub fn refresh(
+        &mut self,
+        regions: &[NamedRegion],
+        joining: Joining,
+    ) -> Result<Outcome, Failure> {
         let mut found = Vec::new();
         for NamedRegion { name, addresses } in regions {
             let region = Found::staying(name, servers(&mut self.pool, addresses)?)?;
             region.require_confirmed()?;
             found.push(region);
         }
-        let mut group = group_at(&mut self.pool, seed)?;
+        // Any of the regions may be the one that was rebuilt.
+        let mut primaries = found.iter().flat_map(|region| &region.primaries);
+        let Some(member) = primaries.find(|it| it.settings.own().is_some()) else {
+            return Err(Failure::new("None of these clusters is a region.")
+                .advise("Link them with `larder geo create`."));
+        };
+        let (seed, mut group) = (member.address.clone(), member.settings.clone());
         let newest =
             all_settings(&found).filter(|it| it.group == group.group).max_by_key(|it| it.epoch);
         group = Settings { own_name: group.own_name.clone(), ..newest.unwrap_or(&group).clone() };
@@ -225,17 +261,31 @@ impl Operation<'_> {
             let failure = Failure::new(format!("The group has no region {name}."));
             return Err(failure.advise("Leave out its profile, or run `larder geo add-region`."));
         }
-        // A region that was rebuilt joins again, and the others would take its keys for deleted ones.
-        for Found { primaries, .. } in &found {
-            if primaries.iter().all(|primary| primary.settings.own().is_none()) {
-                primaries.iter().try_for_each(|primary| self.check_empty(primary, &group))?;
-            }
-        }
-        if members != group.members {
+        if members != group.members || newest_epoch(&found) > group.epoch {
             (group.members, group.epoch) = (members, next_epoch(newest_epoch(&found)));
         }
-        let outcome = self.apply(&checked(group)?, &found, Vec::new())?;
-        self.finish(outcome, Some(seed))
+        self.join(Some(&seed), checked(group)?, found, joining)
+    }
+
+    /// Sends the settings of a running group, which some of the regions may be about to join.
+    fn join(
+        &mut self,
+        seed: Option<&Address>,
+        mut group: Settings,
+        mut found: Vec<Found>,
+        joining: Joining,
+    ) -> Result<Outcome, Failure> {
+        if joining.drops_everywhere {
+            Operation::distrust_all(&mut group, &found)?;
+        }
+        prefixes::require_readers(&group, &found)?;
+        if found.iter().any(Found::is_joining) {
+            self.check_documents(&found, &group)?;
+        }
+        let warnings = self.plan_joins(&group, &mut found, joining)?;
+        self.plan_change(&group, &mut found)?;
+        let outcome = self.apply(&group, &found, warnings)?;
+        self.finish(outcome, seed, &group, &found)
     }
 
     /// Removes regions from the group of the server at `seed`. They may be unreachable.
@@ -348,17 +398,6 @@ impl Operation<'_> {
         Ok(())
     }
 
-    fn check_empty(&mut self, primary: &Primary, group: &Settings) -> Result<(), Failure> {
-        let address = &primary.address;
-        scan(self.pool.connection(address)?, |_, keys| {
-            if keys.iter().all(|key| group.mode_of(key).is_none()) {
-                return Ok(());
-            }
-            let failure = Failure::new(format!("{address} holds keys with the group's prefixes."));
-            Err(failure.advise("A region joins empty: delete those keys, or run FLUSHALL."))
-        })
-    }
-
     /// Sends the settings to the primaries that lack them, or that are in doubt.
     fn apply(
         &mut self,
@@ -367,15 +406,20 @@ impl Operation<'_> {
         mut warnings: Vec<String>,
     ) -> Result<Outcome, Failure> {
         check_distinct(found)?;
-        let mut steps = Vec::new();
-        for Found { name, primaries, passed_over } in found {
+        let (mut steps, mut losses) = (Vec::new(), Vec::new());
+        for Found { name, primaries, passed_over, keys, .. } in found {
             warnings.extend_from_slice(passed_over);
             let settings = Settings { own_name: name.clone(), ..group.clone() };
             let lacking: Vec<_> =
                 primaries.iter().filter(|it| it.settings != settings || it.is_in_doubt()).collect();
             lacking.iter().try_for_each(|primary| check_free(primary, &settings))?;
             if !lacking.is_empty() {
-                steps.push((describe(&settings, &lacking), settings.to_string(), lacking));
+                let text = describe(&settings, &lacking) + &keys.text;
+                steps.push((text, settings, lacking, keys.join));
+                losses.extend(
+                    (keys.dropped > 0)
+                        .then(|| format!("{} in {name}", counted(keys.dropped, "key"))),
+                );
             }
         }
         let preparations = std::mem::take(&mut self.preparations);
@@ -391,7 +435,11 @@ impl Operation<'_> {
         if self.options.dry_run {
             return Ok(Outcome::DryRun);
         }
-        if !self.operator.confirm("Go ahead?") {
+        let question = match losses.is_empty() {
+            true => "Go ahead?".to_owned(),
+            false => format!("Drop {}, and go ahead?", losses.join(" and ")),
+        };
+        if !self.operator.confirm(&question) {
             let failure = Failure::new("The plan was not confirmed.");
             return Err(failure.advise("Run the command again and answer yes, or add --yes."));
         }
@@ -400,20 +448,40 @@ impl Operation<'_> {
             self.has_begun = true;
             run()?;
         }
-        for (number, (text, settings, primaries)) in (first..).zip(&steps) {
+        for (number, (text, settings, primaries, join)) in (first..).zip(&steps) {
             self.operator.begin_step(number, count, text);
             for primary in primaries {
-                self.pool.call(&primary.address, &["REGION", "CONFIGURE", settings])?;
+                let address = &primary.address;
+                if let Some(shared) = join.filter(|_| primary.is_joining()) {
+                    // Under the first rules, a joining region would refuse tags until its first link is up.
+                    let rules = rules_in_force(group, found);
+                    self.send_join(address, &Settings { rules, ..settings.clone() }, shared)?;
+                } else {
+                    self.pool.call(address, &["REGION", "CONFIGURE", &settings.to_string()])?;
+                }
                 self.has_begun = true;
             }
         }
         Ok(Outcome::Done)
     }
 
-    /// Waits for the links, also if an earlier run has sent all settings and then failed at this point.
-    fn finish(&mut self, outcome: Outcome, seed: Option<&Address>) -> Result<Outcome, Failure> {
-        let seed = seed.filter(|_| !self.options.dry_run);
-        seed.map_or(Ok(()), |seed| self.wait_for_links(seed)).map(|()| outcome)
+    /// Waits for the links and completes a change of prefixes, also if an earlier run has sent all settings and then failed.
+    fn finish(
+        &mut self,
+        outcome: Outcome,
+        seed: Option<&Address>,
+        group: &Settings,
+        found: &[Found],
+    ) -> Result<Outcome, Failure> {
+        let Some(seed) = seed.filter(|_| !self.options.dry_run) else {
+            return Ok(if group.is_changing() { Outcome::DryRun } else { outcome });
+        };
+        self.wait_for_links(seed)?;
+        if !group.is_changing() {
+            return Ok(outcome);
+        }
+        self.complete_change(group, found)?;
+        self.wait_for_links(seed).map(|()| Outcome::Done)
     }
 
     fn wait_for_links(&mut self, seed: &Address) -> Result<(), Failure> {
@@ -452,6 +520,14 @@ impl Operation<'_> {
 
 fn all_settings(found: &[Found]) -> impl Iterator<Item = &Settings> {
     found.iter().flat_map(|region| &region.primaries).map(|primary| &primary.settings)
+}
+
+/// The newest merge rules that a member has started.
+fn rules_in_force(group: &Settings, found: &[Found]) -> Rules {
+    let primaries = found.iter().flat_map(|region| &region.primaries);
+    let members = primaries.filter(|it| it.settings.group == group.group);
+    let number = members.filter_map(|it| it.info.number("region_rules")).max().unwrap_or(0);
+    Rules::ALL.into_iter().rfind(|rules| u64::from(rules.number()) <= number).unwrap_or_default()
 }
 
 fn newest_epoch(found: &[Found]) -> u64 {
@@ -518,7 +594,7 @@ fn describe(settings: &Settings, primaries: &[&Primary]) -> String {
         true => format!("Leave {name} ({addresses}) as the only region"),
         false => format!("Link {name} ({addresses}) with {}", peers.join(", ")),
     };
-    for mode in [Mode::Shared, Mode::Invalidate] {
+    for mode in Mode::ALL {
         let patterns = settings.patterns(mode);
         text.extend(
             (!patterns.is_empty()).then(|| format!("; {} {}", mode.name(), patterns.join(" "))),

@@ -2,15 +2,18 @@
 //! of its own, so running it again continues it. It must never know the terminal.
 
 mod changes;
+mod expected;
 mod status;
 
+use std::fmt;
 use std::str::FromStr;
 
 use larder_cluster::layout::Health;
 use larder_regions::Settings;
 use larder_remote::{Cause, Connection, Error};
 
-pub use self::changes::{Operation, Preparation, found_group};
+pub use self::changes::{Joining, Operation, Preparation, SharedKeys, found_group};
+pub use self::expected::ExpectedRegion;
 pub(crate) use self::status::faults_in;
 pub use self::status::{LinkStatus, RegionStatus, Status, links_of};
 use crate::operation::{Failure, Remedy};
@@ -45,9 +48,15 @@ struct Primary {
     info: Info,
     /// The default if it has never been a region.
     settings: Settings,
+    owns_slots: bool,
 }
 
 impl Primary {
+    /// Whether it serves keys without being a region.
+    fn is_joining(&self) -> bool {
+        self.owns_slots && self.settings.own().is_none()
+    }
+
     /// Whether it may be a copy of the region that its settings name.
     fn is_in_doubt(&self) -> bool {
         self.info.text("region_confirmed") == "0"
@@ -62,6 +71,39 @@ struct Servers {
     missing: Vec<Missing>,
     /// False for a cluster node that is on its own.
     has_slots: bool,
+    old_nodes: Vec<OldNode>,
+}
+
+/// A primary or a replica that may run a release before [`Settings::NEW_PREFIXES_SINCE`].
+#[derive(Clone)]
+struct OldNode {
+    address: Address,
+    /// `None` if it does not answer.
+    product: Option<String>,
+}
+
+impl OldNode {
+    fn of(address: &Address, info: Option<&Info>) -> Option<OldNode> {
+        let is_old = |info: &Info| {
+            (1..=6).any(|minor| info.text("larder_version").starts_with(&format!("0.{minor}.")))
+        };
+        let node = || OldNode { address: address.clone(), product: info.map(Info::product) };
+        info.is_none_or(is_old).then(node)
+    }
+
+    /// Whether it has said so itself.
+    fn is_known(&self) -> bool {
+        self.product.is_some()
+    }
+}
+
+impl fmt::Display for OldNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.product {
+            Some(product) => write!(f, "{} runs {product}", self.address),
+            None => write!(f, "{} does not answer", self.address),
+        }
+    }
 }
 
 /// A server that did not answer.
@@ -130,6 +172,7 @@ fn servers_at(pool: &mut Pool, seed: &Address) -> Result<Servers, Failure> {
         Servers { has_slots: survey.layout.owners().next().is_some(), ..Servers::default() };
     for node in &survey.layout.nodes {
         let address = node.address.clone();
+        servers.old_nodes.extend(OldNode::of(&address, survey.info(node.id)));
         match survey.info(node.id) {
             Some(info) if info.text("regions_enabled").is_empty() => {
                 let failure =
@@ -140,7 +183,13 @@ fn servers_at(pool: &mut Pool, seed: &Address) -> Result<Servers, Failure> {
             }
             Some(info) if node.is_primary() => {
                 let settings = settings_at(pool, &address)?;
-                servers.primaries.push(Primary { address, info: info.clone(), settings });
+                let owns_slots = node.owns_slots();
+                servers.primaries.push(Primary {
+                    address,
+                    info: info.clone(),
+                    settings,
+                    owns_slots,
+                });
             }
             None if node.is_primary() || node.health == Health::Unknown => {
                 let reason = survey.state(node.id).and_then(|state| state.error.as_deref());

@@ -18,6 +18,10 @@ pub struct Status {
     pub shared: Vec<String>,
     /// The prefixes of keys whose deletions travel.
     pub invalidate: Vec<String>,
+    /// The prefixes that take keys out of shorter ones.
+    pub local: Vec<String>,
+    /// A change of the prefixes is unfinished.
+    pub is_changing: bool,
     /// The regions.
     pub regions: Vec<RegionStatus>,
 }
@@ -97,8 +101,8 @@ impl Status {
             }
             regions.push(region);
         }
-        let [shared, invalidate] = [Mode::Shared, Mode::Invalidate].map(|it| group.patterns(it));
-        Ok(Status { shared, invalidate, regions })
+        let [shared, invalidate, local] = Mode::ALL.map(|it| group.patterns(it));
+        Ok(Status { shared, invalidate, local, is_changing: group.is_changing(), regions })
     }
 
     /// The state of the worst link. A region that cannot be asked counts as down.
@@ -127,7 +131,7 @@ impl Status {
 
 impl RegionStatus {
     fn read(&mut self, primaries: &[Primary]) {
-        for Primary { address, info, settings } in primaries {
+        for Primary { address, info, settings, .. } in primaries {
             self.keys += info.keys();
             self.full.extend(info.is_full().then(|| address.to_string()));
             self.tombstones += info.number("region_tombstones").unwrap_or(0);
@@ -137,7 +141,11 @@ impl RegionStatus {
                 Some(own) if own.name == self.name => {}
                 Some(own) => self.error = Some(format!("{address} is region {}.", own.name)),
                 None if is_spare && primaries.len() > 1 => {}
-                None => self.error = Some(format!("{address} is not a region.")),
+                None => {
+                    self.error = Some(format!(
+                        "{address} is not a region. Link it with `larder geo refresh` or `add-region`."
+                    ))
+                }
             }
         }
         let members =

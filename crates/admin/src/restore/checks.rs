@@ -127,7 +127,7 @@ fn require_room(
         0 => String::new(),
         disk => format!(" with {} on disk", mib(disk)),
     };
-    let is_merge = existing == Existing::Merge;
+    let is_merge = existing == Existing::Merge || source.scope.is_partial();
     // Even a merge may overwrite every key that the target holds.
     let emptied = Room { held: Amount::default(), ..room };
     // The files hold the original bytes, which say nothing about the size of compressed values.
@@ -223,9 +223,8 @@ pub fn require_nothing_else(session: &mut Session, source: &Source) -> Result<()
             }
         }
     }
-    let held = |session: &Session| total(session.survey(), |info| Some(info.keys()));
     let mut recognised = 0;
-    if (1..=source.keys).contains(&held(session)) {
+    if (1..=source.keys).contains(&source.scope.held(session)?) {
         in_batches(session, source, "Compared", |connection, entries| {
             let asks: Vec<_> =
                 entries.iter().map(|entry| vec![b"DUMP".as_slice(), &entry.key]).collect();
@@ -251,7 +250,7 @@ pub fn require_nothing_else(session: &mut Session, source: &Source) -> Result<()
         // Counted again, because keys have expired meanwhile.
         session.refresh()?;
     }
-    match held(session) {
+    match source.scope.held(session)? {
         held if held <= recognised => Ok(()),
         held => Err(occupied(format!(
             "it has {}, and not all of them are in the files",

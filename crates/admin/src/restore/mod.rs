@@ -8,6 +8,7 @@ mod comparison;
 mod groups;
 mod indexes;
 mod options;
+mod own_keys;
 mod region;
 mod settings;
 mod source;
@@ -29,6 +30,7 @@ use crate::backup::{Place, age, counted, now, stamp, total};
 use crate::info::Info;
 use crate::operation::{Failure, Outcome, Plan, Session, Task};
 use crate::survey::Survey;
+use own_keys::Scope;
 use source::Source;
 pub use verify::verify;
 
@@ -67,6 +69,8 @@ pub enum Extent<'a> {
 pub struct Wanted<'a> {
     /// How to treat the target's data. `None` restores no keys and no functions.
     pub data: Option<Existing>,
+    /// The target is a region, and only the keys that never leave it are written or deleted.
+    pub only_own_keys: bool,
     /// The users of the backup, with their limits.
     pub users: Extent<'a>,
     /// The options of the backup, with its key groups.
@@ -85,6 +89,7 @@ impl Wanted<'_> {
     pub fn keys(existing: Existing) -> Self {
         Wanted {
             data: Some(existing),
+            only_own_keys: false,
             users: Extent::Nothing,
             options: Extent::Nothing,
             old_logins: false,
@@ -143,8 +148,11 @@ pub(crate) fn check_files(
 
 fn open(session: &mut Session, places: &[Place], wanted: Wanted<'_>) -> Result<Source, Failure> {
     session.operator.progress("Verifying the files.");
+    let scope = if wanted.only_own_keys { Scope::own_keys(session)? } else { Scope::default() };
     let source = match wanted.data {
-        Some(_) => Source::verify(places, now(), &mut |text| session.operator.progress(text)),
+        Some(_) => {
+            Source::verify(places, scope, now(), &mut |text| session.operator.progress(text))
+        }
         None => Source::without_data(places),
     };
     let source = source.map_err(|it| it.or_advise("Name a sound backup, or sound RDB files."))?;
@@ -166,15 +174,16 @@ fn plan_data<'a>(
     let evictions = checks::require_fit(session, source, existing, planned)?;
     let region_warnings = region::check(session, source, existing)?;
     if existing == Existing::Refuse {
-        checks::require_nothing_else(session, source)?;
+        let checked = checks::require_nothing_else(session, source);
+        checked.map_err(|failure| region::offer_own_keys(session, source, failure))?;
     }
     let (terms, evicted) =
         (terms(session.survey()), total(session.survey(), |info| info.number("evicted_keys")));
-    let held = total(session.survey(), |info| Some(info.keys()));
+    let held = source.scope.held(session)?;
     let shards = counted(terms.len() as u64, "shard");
 
-    let mut plan = Plan { tasks: Vec::new(), warnings: source.warnings.iter().cloned().collect() };
-    plan.warnings.extend(region_warnings);
+    let mut plan = Plan { tasks: Vec::new(), warnings: region_warnings };
+    plan.warnings.extend(source.warnings.iter().cloned());
     plan.warnings.extend(evictions);
     plan.warnings.extend(checks::tags_warning(session, source, planned));
     plan.warnings.extend(checks::split_warning(source, terms.len()));
@@ -186,10 +195,11 @@ fn plan_data<'a>(
     }
     if existing == Existing::Replace {
         let text = format!(
-            "Delete all functions and all keys of the target, which holds {}",
+            "Delete all functions and {} of the target, which holds {}",
+            source.scope.subject(),
             counted(held, "key")
         );
-        plan.tasks.push(Task::new(text, flush));
+        plan.tasks.push(Task::new(text, |session| flush(session, &source.scope)));
     }
     plan.tasks.extend(settings.tasks);
     // Before the keys, because a full node refuses FUNCTION LOAD.
@@ -214,8 +224,8 @@ fn plan_data<'a>(
     );
     plan.tasks.push(Task::new(text, move |session| {
         // Clients may have written while the operator read the plan.
-        if existing == Existing::Refuse && total(session.survey(), |info| Some(info.keys())) > held
-        {
+        source.scope.require_unchanged(session)?;
+        if existing == Existing::Refuse && source.scope.held(session)? > held {
             checks::require_nothing_else(session, source)?;
         }
         write_keys(session, source, existing)
@@ -257,11 +267,13 @@ fn connection<'s>(
     Ok(connection)
 }
 
-fn flush(session: &mut Session) -> Result<(), Failure> {
+fn flush(session: &mut Session, scope: &Scope) -> Result<(), Failure> {
+    scope.require_unchanged(session)?;
     for address in primaries(session.survey()) {
         let connection = connection(session, &address)?;
         // The memory must be free before the new keys arrive.
         match Info::parse(&connection.text(&["INFO"])?).is_region() {
+            true if scope.is_partial() => scope.flush(connection)?,
             true => region::flush(connection)?,
             false => drop(connection.call(&["FLUSHALL", "SYNC"])?),
         }

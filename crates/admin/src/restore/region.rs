@@ -11,6 +11,7 @@ use larder_store::Typed;
 use larder_store::ValueRef;
 use larder_store::value::module::json::Document;
 
+use super::own_keys::OFFER;
 use super::source::Source;
 use super::{Existing, values};
 use crate::backup::{counted, now};
@@ -29,6 +30,12 @@ pub fn check(
     source: &Source,
     existing: Existing,
 ) -> Result<Vec<String>, Failure> {
+    if source.scope.is_partial() {
+        let keys = counted(source.left_out, "key");
+        return Ok(vec![format!(
+            "Left out because of a shared or invalidate prefix: {keys}. No other region is changed, unless the target has to evict shared keys."
+        )]);
+    }
     let Some(settings) = settings_of(session)? else { return Ok(Vec::new()) };
     let shared = count_shared(source, &settings)?;
     let peers: Vec<&str> = settings.peers().map(|peer| &*peer.name).collect();
@@ -43,12 +50,12 @@ pub fn check(
         let problem = format!(
             "The target is region {name}, and a restore would change keys in {peers} that it may not have received. {problem}"
         );
-        return Err(Failure::new(problem).advise(
-            "A region that has lost its data gets the shared keys from the others: check with `larder geo status`. \
+        return Err(Failure::new(problem).advise(format!(
+            "{OFFER} A region that has lost its data gets the shared keys from the others: check with `larder geo status`. \
              To overwrite them in all regions with the values in the files, add --merge.",
-        ));
+        )));
     }
-    let mut warnings = Vec::new();
+    let mut warnings = vec![OFFER.to_owned()];
     if existing == Existing::Replace {
         let patterns = [Mode::Shared, Mode::Invalidate].map(|mode| settings.patterns(mode));
         let patterns = patterns.concat().join(" ");
@@ -66,7 +73,19 @@ pub fn check(
     Ok(warnings)
 }
 
-fn settings_of(session: &mut Session) -> Result<Option<Settings>, Failure> {
+/// Begins the advice of a refusal with the restore of the own keys, if the target is a region.
+pub fn offer_own_keys(session: &Session, source: &Source, failure: Failure) -> Failure {
+    let survey = session.survey();
+    let mut owners = survey.layout.owners().filter_map(|node| survey.info(node.id));
+    if source.scope.is_partial() || !owners.any(Info::is_region) {
+        return failure;
+    }
+    let advice = format!("{OFFER} {}", failure.advice());
+    failure.advise(advice)
+}
+
+/// The settings of the target, if it is a region.
+pub fn settings_of(session: &mut Session) -> Result<Option<Settings>, Failure> {
     let survey = session.survey();
     let is_region = |node: &&Node| survey.info(node.id).is_some_and(Info::is_region);
     let address = survey.layout.owners().find(is_region).map(|node| node.address.clone());
@@ -88,7 +107,7 @@ fn count_shared(source: &Source, settings: &Settings) -> Result<u64, Failure> {
                 values::shown(&entry.key),
                 settings.own_name
             );
-            let advice = "Restore into a server that is not a region, delete or rename such keys, and take a backup there.";
+            let advice = format!("{OFFER} Otherwise restore into a server that is not a region, delete or rename such keys, and take a backup there.");
             return Err(Failure::new(problem).advise(advice));
         }
         Ok(())

@@ -12,6 +12,7 @@ use larder_store::expendable::Expendable;
 use larder_store::kept::Kept;
 use larder_store::keyspace::tags::names;
 
+use super::own_keys::Scope;
 use super::{values, whole};
 use crate::backup::files::{Checksum, Content, Snapshot};
 use crate::backup::manifest::{self, Manifest, Shard};
@@ -37,6 +38,10 @@ pub struct Source {
     /// The number of keys, with those that have expired.
     pub keys: u64,
     pub expired: u64,
+    /// The keys that count. All other figures leave the rest out.
+    pub scope: Scope,
+    /// The number of keys outside the scope.
+    pub left_out: u64,
     /// For each slot, about the memory that its keys take.
     pub slot_bytes: SlotTable<Amount>,
     pub databases: BTreeSet<u64>,
@@ -83,10 +88,12 @@ impl Source {
     /// Reads backups, folders of RDB files and single RDB files.
     pub fn verify(
         places: &[Place],
+        scope: Scope,
         now: Millis,
         progress: &mut dyn FnMut(&str),
     ) -> Result<Source, Failure> {
         let (mut source, listed) = Source::find(places)?;
+        source.scope = scope;
         for backup in &source.backups {
             let encoded = backup.manifest.settings.encoded_indexes();
             let place = &backup.folder;
@@ -96,7 +103,7 @@ impl Source {
         let slots: usize = listed.iter().map(|file| file.snapshot.slots.len()).sum();
         let mut seen = (slots > Slot::COUNT).then(SeenKeys::default);
         for Listed { snapshot, keys } in listed {
-            let (file, before) = (&snapshot.file, source.keys);
+            let (file, before) = (&snapshot.file, source.keys + source.left_out);
             if keys.is_none() {
                 whole::check_file(file)?;
             }
@@ -107,7 +114,7 @@ impl Source {
                 let scanned = source.scan(content, file, seen.as_mut(), now);
                 scanned.map_err(|reason| Failure::new(format!("{reason}.")))
             })?;
-            if keys.is_some_and(|keys| keys != source.keys - before) {
+            if keys.is_some_and(|keys| keys != source.keys + source.left_out - before) {
                 let problem =
                     format!("The manifest is damaged: {file} has another number of keys.");
                 return Err(Failure::new(problem));
@@ -129,6 +136,8 @@ impl Source {
             backups: Vec::new(),
             keys: 0,
             expired: 0,
+            scope: Scope::default(),
+            left_out: 0,
             slot_bytes: SlotTable::default(),
             databases: BTreeSet::new(),
             has_field_ttl: false,
@@ -233,7 +242,7 @@ impl Source {
     ) -> Result<(), Failure> {
         self.snapshots.iter().try_for_each(|snapshot| {
             snapshot.visit(|content| match content {
-                Content::Key(entry) => visit(entry),
+                Content::Key(entry) if self.scope.has(entry.db, &entry.key) => visit(entry),
                 _ => Ok(()),
             })
         })
@@ -247,6 +256,7 @@ impl Source {
         now: Millis,
     ) -> Result<(), String> {
         match content {
+            Content::Key(entry) if !self.scope.has(entry.db, &entry.key) => self.left_out += 1,
             Content::Key(entry) if seen.as_mut().is_some_and(|seen| !seen.insert(&entry)) => {
                 return Err(format!(
                     "The key '{}' of {path} is in an earlier file too. Name one file for each shard, or restore the \

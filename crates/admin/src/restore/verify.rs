@@ -1,5 +1,6 @@
 //! `larder check` for a backup: reads it as a restore would. It must never know servers.
 
+use super::own_keys::Scope;
 use super::source::Source;
 use crate::backup::{Place, age, counted, now};
 use crate::operation::Failure;
@@ -9,7 +10,7 @@ use crate::operation::Failure;
 /// # Errors
 /// A file is missing, damaged or unreadable.
 pub fn verify(place: &Place, progress: &mut dyn FnMut(&str)) -> Result<String, Failure> {
-    let source = Source::verify(std::slice::from_ref(place), now(), progress)?;
+    let source = Source::verify(std::slice::from_ref(place), Scope::default(), now(), progress)?;
     let head = match source.backups.first() {
         Some(backup) => format!(
             "{}: sound. A backup that is {} old, with {}",

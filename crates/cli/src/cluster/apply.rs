@@ -213,12 +213,16 @@ impl Arguments {
         let mut session = Session::open(pool, &start.seed, options, operator)?;
         session.mark_as_watch();
         let outcome = applier.run(&mut session, declaration, &start)?;
+        if session.pool.expected_region.is_some() {
+            session.refresh_and_compare()?;
+        }
         Ok((outcome, console::summary(session.layout())))
     }
 }
 
 fn pool(access: Access, login: &Login) -> Result<Pool, String> {
     let mut pool = super::pool_for_new_nodes(access, login)?;
+    pool.expected_region = crate::geo::record::expected_region(login)?;
     if let Ok(password) = std::env::var(super::NODE_PASSWORD_VARIABLE) {
         pool.set_second_password(password);
     }

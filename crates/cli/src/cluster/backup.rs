@@ -41,6 +41,9 @@ pub struct Restore {
     /// Overwrite keys and functions of the same name, and keep the others
     #[arg(long, conflicts_with = "replace")]
     merge: bool,
+    /// In a region, write and delete only its own keys, and leave those with a shared or invalidate prefix alone
+    #[arg(long, conflicts_with = "no_data")]
+    local: bool,
     /// Also replace the users that the target already has; its profile keeps its passwords
     #[arg(long)]
     users: bool,
@@ -102,6 +105,7 @@ impl Restore {
         let is_declared = |part: &str| declaration.get(part).is_some_and(|it| !it.is_null());
         let wanted = Wanted {
             data: (!self.no_data).then_some(existing),
+            only_own_keys: self.local,
             users: self.extent(self.users),
             options: self.extent(self.options),
             old_logins: self.logins,

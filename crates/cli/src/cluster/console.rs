@@ -137,7 +137,11 @@ impl Conduct {
         let ending = match result {
             Ok(Outcome::Done) => format!("Done. {state}"),
             Ok(Outcome::NothingToDo) => format!("Nothing to do. {state}"),
-            Ok(Outcome::DryRun) => "This was a dry run: nothing was changed.".to_owned(),
+            Ok(Outcome::DryRun) => {
+                let unlinked = session.layout().unlinked_region.iter();
+                let warning: String = unlinked.map(|text| format!("Warning: {text}\n")).collect();
+                warning + "This was a dry run: nothing was changed."
+            }
             Err(failure) => {
                 let changes =
                     if has_begun { "The plan is partly done." } else { "Nothing was changed." };

@@ -11,7 +11,9 @@ use larder_base::sort::CompactSort;
 use larder_cluster::layout::{Node, Verdict, ranges_text};
 
 use super::console::{self, say, summary};
+use crate::geo::record::expected_region;
 use crate::keys::bytes;
+use crate::login::Login;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The exit status when the state is not known, because the login or an option is wrong.
@@ -29,9 +31,11 @@ pub struct Arguments {
 }
 
 /// Prints the status, and returns the verdict as the exit status.
-pub fn run(arguments: &Arguments, access: Result<Access, String>) -> ExitCode {
-    let survey = access.map_err(|reason| (reason, UNKNOWN)).and_then(|access| {
+pub fn run(arguments: &Arguments, access: Result<Access, String>, login: &Login) -> ExitCode {
+    let given = access.and_then(|access| Ok((access, expected_region(login)?)));
+    let survey = given.map_err(|reason| (reason, UNKNOWN)).and_then(|(access, region)| {
         let mut pool = Pool::new(access, REQUEST_TIMEOUT);
+        pool.expected_region = region;
         let mut survey = pool.survey(&arguments.address).map_err(|error| {
             let is_refused = error.reply().is_some() && !error.has_code("LOADING");
             let code = if is_refused { UNKNOWN } else { Verdict::Down.exit_code() };

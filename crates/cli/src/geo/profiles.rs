@@ -84,11 +84,6 @@ impl Profiles {
         self.regions.iter().map(named).collect()
     }
 
-    /// A node of the first profile's cluster.
-    pub fn seed(&self) -> Result<Address, String> {
-        self.regions.first().ok_or("Name the profiles with --profile.")?.profile.member()
-    }
-
     /// Gives a pool each region's login. A profile's own CA proves that a node belongs to it. A CA that the operator has supplied
     /// may serve several clusters, so such a profile's login goes only to the machines that it lists.
     pub fn lend_logins(&self, pool: &mut Pool) -> Result<(), String> {

@@ -206,7 +206,7 @@ fn advice(first: &Region, second: &Region, group: &Settings) -> Result<String, S
     let client =
         |region: &Region| super::client_command(&region.wanted, &region.layout, &region.options);
     let (here, there) = (client(first)?, client(second)?);
-    let modes = [Mode::Shared, Mode::Invalidate].map(|mode| (mode, group.patterns(mode)));
+    let modes = Mode::ALL.map(|mode| (mode, group.patterns(mode)));
     let modes: Vec<_> = modes.iter().filter(|(_, patterns)| !patterns.is_empty()).collect();
     let listed: Vec<_> =
         modes.iter().map(|(mode, all)| format!("{} {}", mode.name(), all.join(" "))).collect();
@@ -215,7 +215,7 @@ fn advice(first: &Region, second: &Region, group: &Settings) -> Result<String, S
         .map_or((Mode::Shared, String::new()), |(mode, it)| (mode, it.replace('*', "hello")));
     let steps = match mode {
         Mode::Shared => format!("{here} set {key} world"),
-        Mode::Invalidate => format!("{there} set {key} world\n    {here} del {key}"),
+        Mode::Invalidate | Mode::Local => format!("{there} set {key} world\n    {here} del {key}"),
     };
     Ok(format!(
         "Ready, with the prefixes: {}. Try it in another terminal:\n\n    {steps}\n    {there} get {key}\n{}",

@@ -45,6 +45,8 @@ pub struct Layout {
     pub is_no_loss: bool,
     /// Users, options and functions that are not the same on all nodes.
     pub differences: Vec<Difference>,
+    /// How the cluster falls short of the region that its profile records, with the cure.
+    pub unlinked_region: Option<String>,
 }
 
 /// One node.

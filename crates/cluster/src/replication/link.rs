@@ -489,7 +489,8 @@ impl Link {
             self.ask(Asked::Option, &["REPLCONF", "larder-member", &credentials]);
         }
         let own = ["REPLCONF", "larder", "1", "capa", "region-rules-2", "capa", "module-types"];
-        let mut words = [&own[..], &["capa", "region-rules-3"]].concat();
+        let mut words =
+            [&own[..], &["capa", "region-rules-3", "capa", "region-prefixes-2"]].concat();
         if self.config.is_never_promoted {
             words.extend(["capa", "never-promoted"]);
         }

@@ -18,6 +18,8 @@ pub struct Capabilities {
     pub second_region_rules: bool,
     /// It knows the third ones too.
     pub third_region_rules: bool,
+    /// It knows `local` prefixes of regions, and changes of prefixes.
+    pub new_region_prefixes: bool,
     /// It is a Larder that reads JSON documents and Bloom filters.
     pub module_types: bool,
     /// It is a Larder whose options forbid its promotion.
@@ -203,6 +205,9 @@ impl ReplicaState {
             b"capa" if value.eq_ignore_ascii_case(b"psync2") => self.capabilities.psync2 = true,
             b"capa" if value == b"region-rules-2" => self.capabilities.second_region_rules = true,
             b"capa" if value == b"region-rules-3" => self.capabilities.third_region_rules = true,
+            b"capa" if value == b"region-prefixes-2" => {
+                self.capabilities.new_region_prefixes = true
+            }
             b"capa" if value == b"module-types" => self.capabilities.module_types = true,
             b"capa" if value == b"never-promoted" => self.capabilities.is_never_promoted = true,
             b"capa" => {}

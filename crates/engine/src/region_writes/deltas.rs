@@ -136,6 +136,9 @@ impl<'r> SharedWrite<'r> {
             } else if delta.has_value() {
                 delta = delta.creating(&known.head, mark.settled);
             }
+            if mark.is_joining() {
+                delta.omit_unstamped(&known.head);
+            }
             delta.head.exposed = engine.regions.exposed(context.settings, key, &known.head);
             Effect::Own(&delta).requests(key, |words| context.effects.replicate_as(words));
             state.record_own(known, delta);

@@ -169,7 +169,7 @@ impl<'v, 'k> KeyState<'v, 'k> {
     pub fn replay_own(&mut self, delta: State) -> Result<(), Malformed> {
         let before = self.read_for(&delta)?;
         match self.mode {
-            Mode::Invalidate => self.record_own(before, delta),
+            Mode::Invalidate | Mode::Local => self.record_own(before, delta),
             Mode::Shared => self.merge(before, delta),
         }
         Ok(())
@@ -190,6 +190,9 @@ impl<'v, 'k> KeyState<'v, 'k> {
     ) -> Result<Received, Malformed> {
         let own = regions.settings.own().map(|own| own.id).unwrap_or_default();
         let (now, mark) = (self.keys.now(), regions.mark(self.keys.locate(self.key).slot));
+        if mark.is_joining() && self.has_unstamped_rival(&other.head)? {
+            self.drop_unstamped(record)?;
+        }
         let mut before = self.read_for(&other)?;
         let mut received = before.screen(&mut other, own, mark.settled);
         if self.mode == Mode::Shared && mark.evicted.is_set() && !self.is_kept() {
@@ -231,6 +234,54 @@ impl<'v, 'k> KeyState<'v, 'k> {
             self.merge(before, other);
         }
         Ok(received)
+    }
+
+    /// Merges the whole state that the group has for a key of a joining slot, and writes what only this region held before it
+    /// joined. All happens under one lock, so clients never miss the key.
+    pub fn join(
+        &mut self,
+        group: State,
+        regions: &Regions,
+        record: &mut dyn FnMut(Effect<'_>),
+    ) -> Result<Received, Malformed> {
+        let (own, now, mut added) = (self.read()?, self.keys.now(), None);
+        let is_in_group = group != State::default();
+        if own.has_unstamped_parts() {
+            let mut newest = own.head;
+            newest.merge(&group.head);
+            added = own.contribution(&group, regions.stamp(now, &newest), now);
+            if is_in_group || added.is_none() {
+                self.drop_unstamped(record)?;
+            }
+        }
+        let mut received = Received::default();
+        if is_in_group {
+            received = self.receive(group, Arrival::Compared, regions, record)?;
+        }
+        if let Some(delta) = added {
+            record(Effect::Own(&delta));
+            self.replay_own(delta)?;
+        }
+        Ok(received)
+    }
+
+    /// Whether the key is older than the region and of another type. Its loss would raise the floor above the group's oldest cells.
+    fn has_unstamped_rival(&mut self, other: &Head) -> Result<bool, Malformed> {
+        let own = self.head()?;
+        // A HyperLogLog that is older than the region has the type of a string.
+        let is_other = ![own.kind, Kind::None, Kind::HyperLogLog].contains(&other.kind);
+        Ok(own.top == Stamp::OLDEST && is_other)
+    }
+
+    /// Removes what the key held before the server became a region, without a tombstone.
+    fn drop_unstamped(&mut self, record: &mut dyn FnMut(Effect<'_>)) -> Result<(), Malformed> {
+        if self.prune(Stamp::OLDEST, &[])? {
+            record(Effect::Prune(Stamp::OLDEST, &[]));
+        }
+        if self.forget(Stamp::OLDEST)? {
+            record(Effect::Forget(Stamp::OLDEST));
+        }
+        Ok(())
     }
 
     /// Applies [`Recall::answer`]. The whole state can show that the key has been here all along, if it is small enough to read.

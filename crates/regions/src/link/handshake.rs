@@ -60,9 +60,9 @@ impl Hello {
         if me.name != *to {
             return refuse(format!("the server there is region '{}', not '{to}'", me.name));
         }
-        if theirs.prefixes != own.prefixes {
+        if (&theirs.prefixes, &theirs.former) != (&own.prefixes, &own.former) {
             return refuse(format!(
-                "regions '{name}' and '{to}' have different prefixes: remove one and add it again"
+                "regions '{name}' and '{to}' have different prefixes: if no change is running then finish it with `larder geo change-prefixes`"
             ));
         }
         let is_listed = |member: &Member, settings: &Settings| {

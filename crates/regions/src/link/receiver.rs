@@ -10,6 +10,11 @@
 //!
 //! Receivers store invalidations too, with one stamp per region. Resending all tombstones on each new link would repeat misses,
 //! and a deletion that its own region lost in a failover would never reach the rest.
+//!
+//! A joining slot is repaired like a stale one, but it keeps the shared keys that the group lacks (`State::contribution`).
+//!
+//! During a change of prefixes, a comparison proves that the sender has the new ones. All its later deletions will travel, so that
+//! is the moment to drop the keys whose earlier deletions did not.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,10 +26,11 @@ use super::{
     Survey,
 };
 use crate::invalidations::Invalidations;
+use crate::marks::Mark;
 use crate::settings::{Member, Mode, Settings};
 use crate::slot_map::{SlotMap, Slots};
 use crate::stamp::Stamp;
-use crate::state::{State, fingerprint};
+use crate::state::{Received, State, fingerprint};
 use crate::variant::Variant;
 
 /// The receiving end of a link from one server.
@@ -37,11 +43,17 @@ pub struct Receiver {
     slots: Slots,
     rounds: VecDeque<Round>,
     findings: Findings,
+    /// The pieces so far of the latest key that was sent for a joining slot.
+    gathered: Option<(Vec<u8>, State)>,
+    /// The slots in which this link has dropped the keys that a change of prefixes makes `invalidate` keys.
+    swept: Slots,
 }
 
 struct Round {
     slots: Slots,
     stale: Slots,
+    /// A part of the stale slots.
+    joining: Slots,
     /// The sender's marks.
     settled: SlotMap<Stamp>,
 }
@@ -59,8 +71,8 @@ struct Findings {
 impl Receiver {
     /// A receiver for a sender whose [`Hello`](super::Hello) has been checked.
     pub fn new(settings: Settings, from: Member, sender: u64) -> Receiver {
-        let (slots, rounds, findings) = Default::default();
-        Receiver { settings, from, sender, id: None, slots, rounds, findings }
+        let (slots, rounds, findings, gathered, swept) = Default::default();
+        Receiver { settings, from, sender, id: None, slots, rounds, findings, gathered, swept }
     }
 
     /// The connection has ended.
@@ -185,7 +197,7 @@ impl Receiver {
             // The sender forgot the key after it had compared it.
             return Ok(());
         }
-        if self.settings.mode_of(key) != Some(state.mode()) || !self.slots.get(slot) {
+        if self.settings.received_mode_of(key) != Some(state.mode()) || !self.slots.get(slot) {
             return Err(LinkError::new("the peer sent a key outside the agreed prefixes or slots"));
         }
         let (made, now) = (state.head.made, node.now());
@@ -193,7 +205,32 @@ impl Receiver {
         if !made.is_ahead_of(now) {
             node.observe(made);
         }
+        let is_joining = self.rounds.front().is_some_and(|round| round.joining.get(slot));
+        if is_joining && how == Arrival::Compared && state.mode() == Mode::Shared {
+            match &mut self.gathered {
+                Some((name, pieces)) if name == key => pieces.merge(state),
+                _ => {
+                    self.join_gathered(node)?;
+                    self.gathered = Some((key.to_vec(), state));
+                }
+            }
+            return Ok(());
+        }
         let received = node.receive(key, state, how)?;
+        self.note(slot, received, how);
+        Ok(())
+    }
+
+    /// Merges the gathered key. Its pieces follow each other, so it is complete when the comparison has gone on.
+    fn join_gathered(&mut self, node: &mut impl Node) -> Result<(), LinkError> {
+        if let Some((key, state)) = self.gathered.take() {
+            let received = node.join(&key, state)?;
+            self.note(Slot::of_key(&key).get(), received, Arrival::Compared);
+        }
+        Ok(())
+    }
+
+    fn note(&mut self, slot: u16, received: Received, how: Arrival) {
         if received.had_dead_writes {
             self.findings.for_sender.insert(slot);
         }
@@ -201,7 +238,6 @@ impl Receiver {
             self.findings.repaired_keys += 1;
             self.findings.for_others.extend(received.regained.then_some(slot));
         }
-        Ok(())
     }
 
     fn compare(
@@ -220,7 +256,10 @@ impl Receiver {
         self.check_ahead(newest, node.now(), AHEAD_MS_MAX)?;
         node.observe(newest);
         let is_stale = |have: Stamp, settled| have < settled && !Variant::NoStaleCheck.is_on();
-        let stale = node.marks().zip(&settled, |own, theirs| is_stale(own.have, theirs)).and(slots);
+        let marks = node.marks();
+        let stale =
+            marks.zip(&settled, |own, theirs| own.is_joining() || is_stale(own.have, theirs));
+        let stale = stale.and(slots);
         if !stale.is_empty() {
             node.ledger(|ledger| ledger.begin_repair(id, &self.slots));
         }
@@ -233,7 +272,8 @@ impl Receiver {
             (slot, present.map(|key| (key.fingerprint, key.digest)).collect())
         };
         let lists = differing.into_iter().filter(|slot| slots.get(*slot)).map(list).collect();
-        self.rounds.push_back(Round { slots: slots.clone(), stale: stale.and(&slots), settled });
+        let (stale, joining) = (stale.and(&slots), marks.map(Mark::is_joining).and(&slots));
+        self.rounds.push_back(Round { slots: slots.clone(), stale, joining, settled });
         Ok(Message::Lists { slots, lists })
     }
 
@@ -243,13 +283,17 @@ impl Receiver {
         keys: Vec<(u64, Vec<u64>)>,
         node: &mut impl Node,
     ) -> Result<(), LinkError> {
+        self.join_gathered(node)?;
         let round = self.rounds.front().filter(|round| round.slots.get(slot));
-        let settled = round.ok_or_else(LinkError::out_of_turn)?.settled.get(slot);
+        let round = round.ok_or_else(LinkError::out_of_turn)?;
+        let (settled, is_joining) = (round.settled.get(slot), round.joining.get(slot));
         let keys = BTreeMap::from_iter(keys);
         for key in node.keys(slot) {
-            if let Some(parts) = keys.get(&fingerprint(&key))
-                && node.prune(&key, settled, parts)?
-            {
+            let Some(parts) = keys.get(&fingerprint(&key)) else { continue };
+            if is_joining && parts.is_empty() && self.settings.mode_of(&key) == Some(Mode::Shared) {
+                node.join(&key, State::default())?;
+            }
+            if node.prune(&key, settled, parts)? {
                 self.findings.repaired_keys += 1;
                 self.findings.for_others.insert(slot);
             }
@@ -258,8 +302,13 @@ impl Receiver {
     }
 
     fn finish_round(&mut self, node: &mut impl Node) -> Result<(), LinkError> {
-        let Round { stale, settled, .. } =
+        self.join_gathered(node)?;
+        let Round { slots, stale, settled, .. } =
             self.rounds.pop_front().ok_or_else(LinkError::out_of_turn)?;
+        if self.settings.starts_to_invalidate_any() {
+            node.drop_newly_invalidated(&slots.without(&self.swept))?;
+            self.swept.set(&slots, true);
+        }
         if !stale.is_empty() {
             node.recover(&stale, &settled)?;
         }

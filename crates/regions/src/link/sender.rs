@@ -8,6 +8,7 @@ use larder_base::Slot;
 use super::message::KeyList;
 use super::{Beat, Ledger, LinkError, Message, Node, ROUNDS_MAX, Survey, Welcome};
 use crate::invalidations::Invalidations;
+use crate::marks::Mark;
 use crate::slot_map::{SlotMap, Slots};
 use crate::stamp::{RegionId, Stamp};
 use crate::variant::Variant;
@@ -173,6 +174,8 @@ impl Sender {
         // A slot that is to be compared again waits for the repairs of its earlier round, or its keys would be sent twice.
         let unsent = self.rounds.iter().filter(|round| !round.is_done);
         let due = unsent.fold(self.pending.clone(), |due, round| due.without(&round.survey.slots));
+        // A joining slot first takes the group's keys, which decide what it has to offer.
+        let due = due.without(&node.marks().map(Mark::is_joining));
         if due.is_empty() {
             return Ok(false);
         }

@@ -262,6 +262,14 @@ impl Node for Server {
         Ok(Received { changed, ..received })
     }
 
+    fn join(&mut self, _: &[u8], _: State) -> Result<Received, LinkError> {
+        unreachable!("simulated regions join without keys")
+    }
+
+    fn drop_newly_invalidated(&mut self, _: &Slots) -> Result<(), LinkError> {
+        unreachable!("simulated groups keep their prefixes")
+    }
+
     fn prune(&mut self, key: &[u8], settled: Stamp, parts: &[u64]) -> Result<bool, LinkError> {
         let state = self.data.states.get_mut(key).unwrap();
         let before = state.clone();

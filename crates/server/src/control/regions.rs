@@ -7,7 +7,8 @@ use larder_regions::{Announcement, Settings};
 
 use super::named;
 use crate::dispatch::runner::{Call, ControlCommand};
-use crate::regions::{incoming, rules, setup};
+use crate::regions::setup::{self, Join};
+use crate::regions::{incoming, rules};
 
 const ADMIN: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_MULTI);
 const BASE: Draft = Command { since: "0.1.0", ..Command::control(Group::Server) };
@@ -29,11 +30,11 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
 const REGION: &[Command] = &[
     Command {
         name: "configure",
-        arity: 3,
+        arity: -3,
         flags: ADMIN.or(Flags::MAY_REPLICATE),
         complexity: "O(N) where N is the number of keys, when the server joins a group.",
         summary: "Sets the regions and prefixes of this server's group of regions.",
-        usage: "settings",
+        usage: "settings [MERGE|DROP]",
         ..BASE.with(
             Rules::LOCAL.and(Special::Logged).and(Special::Reveals).stands_for(&["replicaof"]),
         )
@@ -64,7 +65,13 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
     match named(args, REGION) {
         "configure" => {
             let refused = |reason| CommandError::new(format!("ERR {reason}"));
-            setup::configure(server, args.at(2)).map_err(refused)?;
+            let join = match args.len() {
+                3 => None,
+                4 if args.is(3, "MERGE") => Some(Join::Merge),
+                4 if args.is(3, "DROP") => Some(Join::Drop),
+                _ => return Err(CommandError::text("ERR syntax error")),
+            };
+            setup::configure(server, args.at(2), join).map_err(refused)?;
             call.runner.stats.dirty += 1;
             call.reply().ok();
         }

@@ -1,6 +1,6 @@
 //! The metrics of the section Regions.
 
-use larder_regions::Rules;
+use larder_regions::{Mark, Rules};
 use larder_store::DbIndex;
 
 use crate::observe::metric::Unit::{Bytes, Flag, Milliseconds, Number};
@@ -38,6 +38,21 @@ pub const REGION: &[Metric] = &[
         let obstacle = is_waiting.then(|| rules::obstacle(s.server)).flatten();
         of_region(s, || obstacle.map_or(Absent, |it| Text(it.replace(char::is_control, " "))))
     }),
+    Metric::gauge(
+        "region_joining_slots",
+        Number,
+        "Slots that still hold their keys from before the region joined its group.",
+        |s| {
+            let marks = || s.server.node.engine.regions.marks();
+            of_region(s, || Value::of(marks().map(Mark::is_joining).len()))
+        },
+    ),
+    Metric::gauge(
+        "region_prefixes_changing",
+        Flag,
+        "Whether a change of the group's prefixes is unfinished.",
+        |s| of_region(s, || Value::flag(s.server.node.engine.regions.settings.is_changing())),
+    ),
     Metric::gauge("region_shadow_keys", Number, "Keys that have stamps or tombstones.", |s| {
         of_region(s, || Value::of(s.server.node.engine.keyspace.len(DbIndex::SHADOW)))
     }),

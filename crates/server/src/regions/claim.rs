@@ -99,16 +99,25 @@ fn is_foreign(server: &dyn RegionHost, loaded: &Settings, settings: &Settings) -
 
 /// A value without its stamps would pass for one from before the group, and the increments in it would be added once more.
 fn drop_travelling_keys(node: &Node, settings: &Settings) {
+    let count = drop_keys(node, |key| settings.mode_of(key).is_some());
+    warning(&format!(
+        "The data has no stamps of region '{}', so its {count} keys with the group's prefixes are left out. \
+         The other regions send theirs; `larder cluster restore` writes a backup to all regions",
+        settings.own_name
+    ));
+}
+
+/// Deletes some keys of database 0 here and on the replicas, and returns their number. Only in the exclusive section.
+pub(super) fn drop_keys(node: &Node, is_chosen: impl Fn(&[u8]) -> bool) -> usize {
     let (db, mut count, mut effect) = (DbIndex(0), 0, Vec::new());
     for slot in (0..).map_while(Slot::new) {
-        let travels = |key: &[u8]| settings.mode_of(key).is_some();
         let keys = node.engine.keyspace.keys_in_slot(db, slot, usize::MAX);
-        for key in keys.iter().filter(|key| travels(key)) {
+        for key in keys.iter().filter(|key| is_chosen(key)) {
             encode_command(&mut effect, &[&b"UNLINK"[..], key]);
         }
         let mut view =
             node.engine.keyspace.view_slots(&node.engine.settings, db, &[slot.get()], now());
-        count += view.remove_where(slot.get(), travels);
+        count += view.remove_where(slot.get(), &is_chosen);
         view.release();
         node.background.free(std::mem::take(&mut view.events.trash));
         if !effect.is_empty() && node.engine.journal.records_effects() {
@@ -116,11 +125,7 @@ fn drop_travelling_keys(node: &Node, settings: &Settings) {
         }
         effect.clear();
     }
-    warning(&format!(
-        "The data has no stamps of region '{}', so its {count} keys with the group's prefixes are left out. \
-         The other regions send theirs; `larder cluster restore` writes a backup to all regions",
-        settings.own_name
-    ));
+    count
 }
 
 /// Notes that REPLICAOF NO ONE is about to promote this server. That is a failover only if the primary is gone or steps down.

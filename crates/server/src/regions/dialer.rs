@@ -241,7 +241,9 @@ impl Dialer<'_> {
             // A server without a password refuses AUTH and takes the link all the same.
             let refusal = ask(connection, &login)?.filter(|text| text.starts_with("WRONGPASS"));
             if let Some(text) = refusal {
-                return Err(LinkError(format!("check 'region-user' and 'region-auth': {text}")));
+                return Err(LinkError(format!(
+                    "if that region was rebuilt then run `larder geo refresh`. Otherwise check 'region-user' and 'region-auth': {text}"
+                )));
             }
         }
         let answer = call(connection, &["REGION", "LINK", Announcement::QUESTION])?;

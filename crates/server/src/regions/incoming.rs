@@ -107,6 +107,10 @@ fn receive(
             while !rest.is_empty() {
                 let Some(only) = take_turn(server, client, wire) else { return Ok(()) };
                 time::check(server.engine())?;
+                // A link that was greeted under the former settings must not count as up.
+                if !data.is_current() {
+                    return Err(LinkError::new("the server there restarts its links"));
+                }
                 let portion;
                 (portion, rest) = Message::split(rest, PORTION)?;
                 let handled = receiver.handle(portion, &mut data, &mut out);

@@ -321,7 +321,10 @@ impl Link {
             let read = progress.requests.take(bytes, |args, raw| {
                 progress.parsed = progress.parsed.plus(raw.len() as u64);
                 if let Some((key, delta)) = Effect::own_delta(args) {
-                    session.sender.change(key, delta, out);
+                    // A slot move can bring a delta from before a change of prefixes.
+                    if self.server.engine().regions.settings.received_mode_of(key).is_some() {
+                        session.sender.change(key, delta, out);
+                    }
                 } else if args.is(0, region_state::RECORD)
                     && let Ok(update) = MarksUpdate::decode(args.at(2))
                     && let Some(own) = self.server.engine().regions.settings.own()

@@ -30,6 +30,9 @@ use crate::system::clock::now;
 
 const DB: DbIndex = DbIndex(0);
 
+/// Takes the effects of a change, for the journal.
+type Recorder<'r> = dyn FnMut(Effect<'_>) + 'r;
+
 /// One thread's access to the data.
 pub struct Primary<'s> {
     server: &'s dyn RegionHost,
@@ -100,6 +103,11 @@ impl<'s> Primary<'s> {
     /// Fails if a state that was read was damaged.
     pub fn check(&mut self) -> Result<(), LinkError> {
         self.damaged.take().map_or(Ok(()), Err)
+    }
+
+    /// Whether the role, the data and the settings are still those of the moment when this access began.
+    pub fn is_current(&self) -> bool {
+        situation(self.server) == self.situation
     }
 
     /// Forgets the tombstones of a slot that have settled.
@@ -251,10 +259,43 @@ impl<'s> Primary<'s> {
         keys.iter().filter(|key| is_chosen(key)).try_for_each(|key| self.delete_cached(key))
     }
 
+    /// Whether `key-groups` keeps a key.
+    fn is_kept(&self) -> impl Fn(&[u8]) -> bool + use<'s> {
+        let kept = &self.server.engine().settings.kept;
+        move |key| kept.as_ref().is_some_and(|kept| kept.has(0, key))
+    }
+
+    /// Merges a state from another region by means of `merge`, once there is room for it.
+    fn take_in(
+        &mut self,
+        key: &[u8],
+        new: State,
+        merge: impl FnOnce(
+            &mut KeyState<'_, '_>,
+            State,
+            &mut Recorder<'_>,
+        ) -> Result<Received, Malformed>,
+    ) -> Result<Received, LinkError> {
+        let engine = self.server.engine();
+        while self.server.node().must_wait_for_budget() && is_serving(self.server) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        if self.server.node().is_out_of_memory() && new.has_value() {
+            self.make_room(key)?;
+        }
+        self.change(key, |keys, record| {
+            let received = merge(&mut KeyState::lock(keys, key, new.mode()), new, record)?;
+            if received.changed && engine.restrictions.has(Restriction::ImportGuard) {
+                engine.import_guards.note_write(DB, Some(key));
+            }
+            Ok(received)
+        })
+    }
+
     /// Deletes a key here only, if it has an `invalidate` prefix.
     fn delete_cached(&mut self, key: &[u8]) -> Result<(), LinkError> {
         let engine = self.server.engine();
-        if engine.regions.settings.mode_of(key) != Some(Mode::Invalidate) {
+        if engine.regions.settings.received_mode_of(key) != Some(Mode::Invalidate) {
             return Ok(());
         }
         encode_command(&mut self.effects, &[&b"UNLINK"[..], key]);
@@ -304,7 +345,9 @@ impl Node for Primary<'_> {
             .map(|it| server.engine().keyspace.keys_in_slot(DB, it, usize::MAX))
             .unwrap_or_default();
         keys.retain(|key| server.engine().regions.is_shared(DB, key));
-        let tombstones = self.tombstones(slot, Millis::MAX);
+        let mut tombstones = self.tombstones(slot, Millis::MAX);
+        // Those of former prefixes stay until they have settled, but no region takes them any longer.
+        tombstones.retain(|key| server.engine().regions.settings.received_mode_of(key).is_some());
         if !tombstones.is_empty() {
             keys.extend(tombstones);
             keys.sort_unstable();
@@ -341,21 +384,13 @@ impl Node for Primary<'_> {
     }
 
     fn receive(&mut self, key: &[u8], new: State, how: Arrival) -> Result<Received, LinkError> {
-        let engine = self.server.engine();
-        while self.server.node().must_wait_for_budget() && is_serving(self.server) {
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        if self.server.node().is_out_of_memory() && new.has_value() {
-            self.make_room(key)?;
-        }
-        self.change(key, |keys, record| {
-            let received =
-                KeyState::lock(keys, key, new.mode()).receive(new, how, &engine.regions, record)?;
-            if received.changed && engine.restrictions.has(Restriction::ImportGuard) {
-                engine.import_guards.note_write(DB, Some(key));
-            }
-            Ok(received)
-        })
+        let regions = &self.server.engine().regions;
+        self.take_in(key, new, |state, new, record| state.receive(new, how, regions, record))
+    }
+
+    fn join(&mut self, key: &[u8], group: State) -> Result<Received, LinkError> {
+        let regions = &self.server.engine().regions;
+        self.take_in(key, group, |state, group, record| state.join(group, regions, record))
     }
 
     fn prune(&mut self, key: &[u8], settled: Stamp, parts: &[u64]) -> Result<bool, LinkError> {
@@ -397,10 +432,20 @@ impl Node for Primary<'_> {
         Ok(())
     }
 
+    fn drop_newly_invalidated(&mut self, slots: &Slots) -> Result<(), LinkError> {
+        let (settings, is_kept) = (&*self.server.engine().regions.settings, self.is_kept());
+        slots.ranges().flatten().filter_map(Slot::new).try_for_each(|slot| {
+            self.drop_cached(slot, |key| settings.starts_to_invalidate(key) && !is_kept(key))
+        })
+    }
+
     fn recover(&mut self, slots: &Slots, settled: &SlotMap<Stamp>) -> Result<(), LinkError> {
-        let server = self.server;
+        let (server, is_kept) = (self.server, self.is_kept());
         for slot in slots.ranges().flatten().filter_map(Slot::new) {
-            self.drop_cached(slot, |_| true)?;
+            // Kept keys from old files may have been deleted since. Those of a slot that has only just begun are in use, and
+            // each further region may repair that slot once more.
+            let is_old = server.engine().regions.mark(slot.get()).has_advanced();
+            self.drop_cached(slot, |key| is_old || !is_kept(key))?;
         }
         let Some(first) = slots.ranges().flatten().next() else { return Ok(()) };
         let _applier_state = self.enter(first)?;

@@ -164,10 +164,14 @@ pub(super) fn watch_replicas(server: &dyn RegionHost) {
     }
 }
 
-/// Ends the links of replicas that lack these rules. They are refused when they connect again.
+/// Ends the links of replicas that lack these rules, or cannot read the prefixes. They are refused when they connect again.
 fn close_old_replicas(server: &dyn RegionHost, rules: Rules) {
     for replica in server.replication().replicas.all() {
-        if lacks(&replica.replica_state.lock(), rules) {
+        let state = replica.replica_state.lock();
+        let is_old =
+            lacks(&state, rules) || lacks_prefixes(&state, &server.engine().regions.settings);
+        drop(state);
+        if is_old {
             replica.close();
         }
     }
@@ -176,9 +180,12 @@ fn close_old_replicas(server: &dyn RegionHost, rules: Rules) {
 /// Refuses a replica that could not apply the deltas of this region.
 ///
 /// # Errors
-/// The replica lacks the rules in force.
+/// The replica lacks the rules in force, or cannot read the prefixes.
 pub fn check_replica(server: &Node, state: &ReplicaState) -> Result<(), CommandError> {
     let rules = server.engine.regions.settings.rules;
+    if lacks_prefixes(state, &server.engine.regions.settings) {
+        return Err(CommandError::new(format!("ERR this replica {}", lacking_prefixes())));
+    }
     match lacks(state, rules) {
         true => Err(CommandError::new(format!("ERR this replica {}", lacking(rules)))),
         false => Ok(()),
@@ -189,6 +196,20 @@ pub fn check_replica(server: &Node, state: &ReplicaState) -> Result<(), CommandE
 pub(super) fn lacking(rules: Rules) -> String {
     let (number, release) = (rules.number(), rules.since());
     format!("lacks merge rules {number} of regions: upgrade it to Larder {release} or later")
+}
+
+/// Whether a replica could not read the prefixes in these settings.
+pub(super) fn lacks_prefixes(state: &ReplicaState, settings: &Settings) -> bool {
+    settings.own().is_some()
+        && settings.has_new_prefixes()
+        && !state.capabilities.new_region_prefixes
+        && !state.snapshot_only
+}
+
+/// The end of a sentence about such a replica.
+pub(super) fn lacking_prefixes() -> String {
+    let release = Settings::NEW_PREFIXES_SINCE;
+    format!("lacks local prefixes and changes of prefixes: upgrade it to Larder {release} or later")
 }
 
 fn lacks(state: &ReplicaState, rules: Rules) -> bool {

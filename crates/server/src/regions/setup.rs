@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 
 use larder_commands::CommandError;
 use larder_engine::regions::values;
-use larder_regions::Settings;
+use larder_regions::{Mark, Marks, Mode, Settings, Slots};
 use larder_store::DbIndex;
 
 use super::host::{Claim, RegionHost};
-use super::{file, timekeeper};
-use crate::durability::region_state;
+use super::{claim, file, primary, rules, timekeeper};
+use crate::durability::{databases, region_state};
 use crate::node::Node;
 use crate::replication::history::keep_history;
 use crate::system::clock::now;
@@ -32,11 +32,20 @@ pub fn tick(server: &Arc<dyn RegionHost>) {
     }
 }
 
-/// Applies the settings that an operator has sent. Only in the exclusive section.
+/// What a server that joins a running group does with its shared keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Join {
+    /// It keeps those that the group lacks.
+    Merge,
+    /// It deletes them first.
+    Drop,
+}
+
+/// Applies the settings that an operator has sent. `join` counts only if they make the server a region. Only in the exclusive section.
 ///
 /// # Errors
 /// Why this server cannot take them.
-pub fn configure(server: &dyn RegionHost, text: &[u8]) -> Result<(), String> {
+pub fn configure(server: &dyn RegionHost, text: &[u8], join: Option<Join>) -> Result<(), String> {
     let (settings, old) =
         (region_state::parse_settings(server.node(), text)?, &*server.engine().regions.settings);
     if server.is_replica() {
@@ -59,18 +68,57 @@ pub fn configure(server: &dyn RegionHost, text: &[u8]) -> Result<(), String> {
             ));
         }
         (Some(_), Some(_)) if old.prefixes != settings.prefixes => {
-            return Err("the prefixes of a group of regions cannot be changed".to_owned());
+            old.check_same_shared_keys(&settings.prefixes).map_err(|error| error.to_string())?;
+            if !settings.is_changing() {
+                return Err(
+                    "this server has other prefixes: run `larder geo change-prefixes`".into()
+                );
+            }
         }
-        (None, Some(_)) => check_fitness(server, &settings)?,
+        (None, Some(_)) => check_fitness(server, &settings, join)?,
         (Some(_), _) | (None, None) => {}
     }
+    check_replicas(server, &settings)?;
     file::write(server, Some(&settings))?;
     if settings.own().is_some() {
         keep_history(server);
     }
+    let join = join.filter(|_| old.own().is_none() && settings.own().is_some());
+    if join == Some(Join::Drop) {
+        let count =
+            claim::drop_keys(server.node(), |key| settings.mode_of(key) == Some(Mode::Shared));
+        databases::tell_some_changed(server.engine());
+        notice(&format!("Dropped {count} shared keys to join a group of regions"));
+    }
     region_state::change_settings(server.node(), &settings);
+    if join.is_some() {
+        mark_as_joining(server);
+    }
+    // From this reply on, INFO must not show the links of the former settings.
+    primary::refresh(server);
     confirm(server);
     notice(&describe(&settings));
+    Ok(())
+}
+
+/// The first comparison of each slot then drops its `invalidate` keys and merges its shared ones, while clients are served.
+fn mark_as_joining(server: &dyn RegionHost) {
+    let slots = match server.cluster().is_on() {
+        true => Slots::of_ranges(server.cluster().table().own_slots.ranges()),
+        false => Slots::filled(true),
+    };
+    let update = server.engine().regions.update_of(slots, Marks::filled(Mark::JOINING));
+    region_state::change_marks(server.node(), &update);
+}
+
+fn check_replicas(server: &dyn RegionHost, settings: &Settings) -> Result<(), String> {
+    for replica in server.replication().replicas.all() {
+        let state = replica.replica_state.lock();
+        if rules::lacks_prefixes(&state, settings) {
+            let (host, port) = (replica.host(&state), state.port);
+            return Err(format!("the replica {host}:{port} {}", rules::lacking_prefixes()));
+        }
+    }
     Ok(())
 }
 
@@ -80,7 +128,11 @@ fn confirm(server: &dyn RegionHost) {
     file::save(server);
 }
 
-fn check_fitness(server: &dyn RegionHost, settings: &Settings) -> Result<(), String> {
+fn check_fitness(
+    server: &dyn RegionHost,
+    settings: &Settings,
+    join: Option<Join>,
+) -> Result<(), String> {
     for replica in server.replication().replicas.all() {
         let state = replica.replica_state.lock();
         if !state.is_larder && !state.snapshot_only {
@@ -94,12 +146,11 @@ fn check_fitness(server: &dyn RegionHost, settings: &Settings) -> Result<(), Str
         return Err("slots are being moved: try again when that has finished".to_owned());
     }
     let mut unmergeable = None;
-    if !settings.patterns(larder_regions::Mode::Shared).is_empty() {
+    if join != Some(Join::Drop) && !settings.patterns(Mode::Shared).is_empty() {
         let mut view =
             server.engine().keyspace.view_all(&server.engine().settings, DbIndex(0), now());
         view.for_each_key(|key, record| {
-            if unmergeable.is_none() && settings.mode_of(key) == Some(larder_regions::Mode::Shared)
-            {
+            if unmergeable.is_none() && settings.mode_of(key) == Some(Mode::Shared) {
                 unmergeable = values::obstacle(record)
                     .map(|what| (String::from_utf8_lossy(key).into_owned(), what));
             }

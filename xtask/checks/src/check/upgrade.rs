@@ -140,6 +140,12 @@ fn upgrade(sites: &mut [Site], release: Release, old: &str, new: &str) -> Result
     // A group of regions starts newer merge rules once all its nodes know them, and then has no way back.
     let goes_back = release >= Release::V0_4 && sites.len() == 1;
     let programs: &[&str] = if goes_back { &[new, old] } else { &[new] };
+    let add_prefix = format!("geo change-prefixes {} --local i:lock: --yes", sites[0].address());
+    if sites.len() > 1 {
+        let refusal = site::tool(new, &add_prefix).err().map(|it| format!("{it:#}"));
+        let is_named = refusal.as_ref().is_some_and(|it| it.contains("local prefix i:lock:*"));
+        ensure!(is_named, "old regions do not refuse a local prefix by name: {refusal:?}");
+    }
     load.run_during(|progress| {
         progress.wait()?;
         for program in programs {
@@ -162,6 +168,7 @@ fn upgrade(sites: &mut [Site], release: Release, old: &str, new: &str) -> Result
     })?;
     if sites.len() > 1 {
         wait_for_links(new, sites)?;
+        site::tool(new, &add_prefix)?;
     }
     // This comes first, because the PFCOUNT that follows caches its count in a shared key on the primary only.
     sites.iter().try_for_each(|site| servers::eventually(|| site.compare_copies()))?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use larder_testing::{Folder, Peer, Setup};
 
-use super::{Site, create, pair, set_cut};
+use super::{Site, create, pair, set_cut, settle};
 use crate::harness::run;
 
 const PREFIXES: &str = "--shared s: --invalidate c:";
@@ -130,4 +130,42 @@ fn a_key_that_a_region_cannot_share_is_refused_before_anything_is_written() {
         "{text}"
     );
     assert_eq!(a.ask("KEYS *"), "s:kept");
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_region_restores_its_own_keys_and_leaves_all_that_travel_alone() {
+    let (a, b) = pair(&format!("{PREFIXES} --local s:jobs"));
+    let folder = Folder::new("region-own-keys");
+    let mut second = b.server.connect();
+    second.pipeline(["SELECT 2", "SET s:other old"]);
+    b.connect().pipeline(["MSET s:ended x c:page old own old", "INCR s:n", "RPUSH s:jobs 1 2"]);
+    let file = back_up(&b, &folder);
+    let restore = |flags| tool("restore", &b, &format!("{} {flags}", file.display()));
+    for flags in ["--local --yes", "--local --merge --yes", "--local --replace --yes"] {
+        b.ask("DEL s:ended c:page own s:jobs");
+        second.ask("FLUSHDB");
+        b.ask("MSET s:n 105 s:later x c:later x");
+        settle(&[&a, &b]);
+        a.ask("MSET c:page new c:later x");
+        let (status, text) = restore(flags);
+        assert!(status == 0 && text.contains("invalidate prefix: 3 keys"), "{text}");
+        settle(&[&a, &b]);
+        assert_eq!(b.ask("MGET own s:ended s:n s:later c:page c:later"), "old nil 105 x nil x");
+        assert_eq!(b.ask("LRANGE s:jobs 0 -1"), "1 2");
+        assert_eq!(second.ask("GET s:other"), "old");
+        assert_eq!(a.ask("MGET own s:ended s:n s:later c:page c:later"), "nil nil 105 x new x");
+    }
+    b.ask("SET later x");
+    assert!(restore("--local --yes").1.contains("holds other data"));
+    assert!(restore("--yes").1.contains("add --local"));
+    let plan = restore("--merge --dry-run").1;
+    assert!(
+        plan.lines().find(|it| it.starts_with("Warning")).unwrap().contains("--local"),
+        "{plan}"
+    );
+    assert_eq!(restore("--local --replace --yes").0, 0);
+    assert_eq!(b.ask("MGET later s:later"), "nil x");
+    let plain = tool("restore", &Site::start(&[]), &format!("{} --local --yes", file.display()));
+    assert!(plain.0 == 1 && plain.1.contains("not a region"), "{plain:?}");
 }

@@ -15,10 +15,8 @@ fn regions_join_and_leave() {
     assert!(other.0 == 1 && other.1.contains("already region r0"), "{other:?}");
 
     c.ask("SET c:old x");
-    assert!(geo(&format!("add-region --yes {seed} r2={new}")).1.contains("joins empty"));
-    c.ask("FLUSHALL");
     assert!(geo(&format!("add-region --dry-run {seed} r2={new}")).1.contains("dry run"));
-    assert_eq!(c.field("regions_enabled"), "0");
+    assert_eq!([c.field("regions_enabled"), c.ask("GET c:old").text()], ["0", "x"]);
     assert_eq!(geo(&format!("add-region --yes {seed} r2={new}")).0, 0);
     let (status, text) = geo(&format!("status {new}"));
     assert!(status == 0 && text.contains("Invalidate: c:*") && text.contains("r2 up"), "{text}");

@@ -6,6 +6,7 @@ mod faults;
 mod full_cache;
 mod identity;
 mod invalidate;
+mod joining;
 mod json;
 mod links;
 mod members;
@@ -13,6 +14,7 @@ mod merges;
 #[cfg(debug_assertions)]
 mod module_types;
 mod pairs;
+mod prefixes;
 mod profiles;
 mod search;
 mod shared;

@@ -97,16 +97,16 @@ fn linked_profiles_keep_their_own_ca_and_outlast_rotations() {
         }
     }
     let _eu = start(&folder, REGIONS[0]);
-    expect(&folder, "cluster apply --profile eu --yes --allow-risk", true, "");
-    expect(&folder, "cli --profile eu SET s:new 1", true, "OK");
-    expect(
-        &folder,
-        "geo refresh --profile us --yes",
-        false,
-        "holds keys with the group's prefixes",
-    );
-    expect(&folder, "cli --profile eu GETDEL s:new", true, "1");
-    expect(&folder, "geo refresh --profile us --yes", true, "Done");
+    let cure = "Run `larder geo refresh --profile eu`";
+    expect(&folder, "cluster apply --profile eu --yes --allow-risk", true, cure);
+    expect(&folder, "cluster apply --profile eu --dry-run --allow-risk", true, cure);
+    expect(&folder, "cluster status --profile eu --json", false, "region_not_linked");
+    expect(&folder, "cli --profile eu SET s:new merged", true, "OK");
+    expect(&folder, "geo refresh --profile us --yes", false, "holds 1 shared key");
+    expect(&folder, "geo refresh --profile eu --merge-shared --yes", true, "Done");
+    expect(&folder, "cli --profile us GET s:new", true, "merged");
+    assert!(!tool(&folder, "cluster status --profile eu --json").1.contains("region_not_linked"));
+    expect(&folder, "geo change-prefixes --invalidate c: --profile eu --yes", true, "Done");
     check_links(&folder, "third");
 
     fs::rename(folder.path("us"), folder.path("elsewhere")).unwrap();

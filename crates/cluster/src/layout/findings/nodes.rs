@@ -193,6 +193,24 @@ pub(super) const KINDS: &[Kind] = &[
         }),
     },
     Kind {
+        name: "region_not_linked",
+        verdict: Verdict::AtRisk,
+        meaning: "The profile records a group of regions, but the cluster is not linked with it, as after a rebuild. It can serve invalidated values. Only commands that have the profile can find this.",
+        cure: "Run the command that the finding names, usually `larder geo refresh`. The applications can keep running.",
+        find: Find::Once(|layout| layout.unlinked_region.clone()),
+    },
+    Kind {
+        name: "region_prefixes_changing",
+        verdict: Verdict::AtRisk,
+        meaning: "A change of the prefixes of a group of regions is running, or was interrupted.",
+        cure: "If no command is changing them, run `larder geo change-prefixes` without prefixes.",
+        find: Find::SharedField("region_prefixes_changing", |nodes, _| {
+            format!(
+                "A change of the regions' prefixes is unfinished on {nodes}; `larder geo change-prefixes` completes it."
+            )
+        }),
+    },
+    Kind {
         name: "region_link_lagging",
         verdict: Verdict::AtRisk,
         meaning: "The writes of another region take over 10 seconds to arrive.",

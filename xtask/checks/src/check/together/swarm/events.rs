@@ -73,6 +73,7 @@ pub const EVENTS: &[Event] = &[
     Event { is_idle_with: ALWAYS, ..event("cluster-restore", &[], copies::restore) },
     Event { is_idle_with: ALWAYS, ..event("geo-create", &[&[REGIONS]], regions::create_again) },
     event("geo-add-region", &[&[REGIONS]], regions::add),
+    event("geo-change-prefixes", &[&[REGIONS]], regions::change_prefixes),
     event("geo-remove-region", &[&[REGIONS]], regions::remove),
     event("cut-region-link", &[&[REGIONS]], regions::cut),
     event("restart-region-empty", &[&[REGIONS]], regions::restart_empty),

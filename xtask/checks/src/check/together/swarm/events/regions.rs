@@ -86,15 +86,34 @@ pub fn create_again(world: &mut World) -> Result<()> {
     Ok(())
 }
 
-/// `add-region`. The comparison after the event shows that the new region has got every shared key.
+/// `add-region`, of a server with keys. The comparison after the event shows that the new region has got every shared key.
 pub fn add(world: &mut World) -> Result<()> {
+    const BROUGHT: &str = "s:{a}brought";
+    const CACHED: &str = "p:{a}missed";
     if world.sites.len() > THIRD {
         return announce_home(world);
     }
-    let third = address(world.add_nodes(THIRD, 1)?[0]);
-    world.tool(&format!("geo add-region {} third={third}", world.address(HOME)))?;
+    let (port, home) = (world.add_nodes(THIRD, 1)?[0], world.address(HOME));
+    world.ask(port, &format!("MSET {BROUGHT} 1 {CACHED} 1"))?;
+    world.tool(&format!("geo add-region {home} third={} --merge-shared", address(port)))?;
     world.publish();
+    let stage = Arc::clone(&world.stage);
+    let mut app = App::new(&stage, Port::Usual, 0);
+    if number(&world.ask(port, &format!("EXISTS {CACHED}"))?) != Some(0) {
+        stage.report("join-keeps-stale-keys", format!("{CACHED} has outlasted the join"));
+    }
+    let found = number(&app.insist(HOME, BROUGHT, &format!("EXISTS {BROUGHT}"))?);
+    if found != Some(1) && !world.features.has(ALLKEYS_LRU) {
+        stage.report("join-loses-keys", format!("{BROUGHT} has not reached the group"));
+    }
     Ok(())
+}
+
+/// `change-prefixes`, there and back. The clients' audits show that none of their invalidations is lost meanwhile.
+pub fn change_prefixes(world: &mut World) -> Result<()> {
+    let command = format!("geo change-prefixes {}", world.address(HOME));
+    world.tool(&format!("{command} --invalidate added: --local p:lock:"))?;
+    world.tool(&format!("{command} --remove added: --remove p:lock:")).map(drop)
 }
 
 /// `remove-region`, of a region that runs or that is lost.
