@@ -486,7 +486,7 @@ impl Operation<'_> {
 
     fn wait_for_links(&mut self, seed: &Address) -> Result<(), Failure> {
         let (mut progressed, mut last) = (Instant::now(), (String::new(), 0));
-        let mut up_since = None;
+        let (mut up_since, mut slots_left) = (None, 0);
         loop {
             let status = Status::of(&mut self.pool, seed)?;
             // The first writes to a new group should already follow the newest rules, unless old servers hold those up.
@@ -500,7 +500,10 @@ impl Operation<'_> {
             }
             let (problems, is_down) = (status.problems(), status.state() == "down");
             let now = (problems.concat(), status.regions.iter().map(|it| it.keys).sum());
-            if !is_down && now != last {
+            // While one region repairs a joining one, the links of the others with it stay down.
+            let links = status.regions.iter().flat_map(|region| &region.links);
+            let left: u64 = links.map(|link| link.slots_to_compare).sum();
+            if left < std::mem::replace(&mut slots_left, left) || (!is_down && now != last) {
                 (progressed, last) = (Instant::now(), now);
             }
             let timeout =
