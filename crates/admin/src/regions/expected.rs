@@ -26,7 +26,8 @@ impl ExpectedRegion {
             if !info.is_region() {
                 return Some(format!(
                     "{head}, but {address} is not linked with {}. Invalidations and shared keys do not travel, so stale values can be served. \
-                     Run `larder geo refresh --profile {profile}`; the applications can keep running.",
+                     Run `larder geo refresh --profile {profile}`; the applications can keep running. \
+                     If they have changed data meanwhile, add --drop-everywhere.",
                     others.join(", ")
                 ));
             }

@@ -252,7 +252,7 @@ fn group_at(pool: &mut Pool, seed: &Address) -> Result<Settings, Failure> {
             return missing.failure;
         }
         Failure::new(format!("{seed} is not a region."))
-            .advise("Name a server of a region, or make regions with `larder geo create`.")
+            .advise("Name a server of a region, or make regions with `larder geo create`. A profile that was rebuilt joins again with `larder geo refresh`.")
     })
 }
 

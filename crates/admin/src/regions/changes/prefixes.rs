@@ -69,11 +69,16 @@ impl Operation<'_> {
         if group.is_changing() && group.former.iter().all(is_distrusted) {
             return Ok(());
         }
-        if group.is_changing() || group.patterns(Mode::Invalidate).is_empty() {
+        if group.is_changing() {
             return Err(Failure::new(
-                "--drop-everywhere needs a group with an invalidate prefix, and without an unfinished change of its prefixes.",
+                "--drop-everywhere cannot run during a change of the prefixes.",
             )
-            .advise("Leave the flag out."));
+            .advise(
+                "Run the command without that flag, which completes the change, and then with it.",
+            ));
+        }
+        if group.patterns(Mode::Invalidate).is_empty() {
+            return Ok(());
         }
         let local =
             |row: &Prefix| (row.0.clone(), if is_distrusted(row) { row.1 } else { Mode::Local });
