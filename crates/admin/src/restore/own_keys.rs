@@ -1,13 +1,15 @@
 //! A restore of only the keys that never leave a region. The group has newer values of the shared keys, and an `invalidate` key
 //! from a backup may have been invalidated since. So such a restore writes and deletes neither, and nothing reaches another region.
 
+use larder_cluster::layout::Node;
 use larder_regions::Settings;
 use larder_remote::{Connection, Error};
 
-use super::{connection, primaries, region};
+use super::{connection, primaries};
 use crate::backup::total;
+use crate::info::Info;
 use crate::operation::{Failure, Session, in_each_database};
-use crate::regions::scan;
+use crate::regions::{scan, settings_at};
 
 /// The advice that precedes all other ways to restore into a region.
 pub const OFFER: &str = "To restore only this region's own keys, and leave the shared and invalidate keys alone, add --local.";
@@ -19,7 +21,7 @@ pub struct Scope(Option<Settings>);
 impl Scope {
     /// The keys that stay in the target's region.
     pub fn own_keys(session: &mut Session) -> Result<Scope, Failure> {
-        let settings = region::settings_of(session)?.ok_or_else(|| {
+        let settings = settings_of(session)?.ok_or_else(|| {
             Failure::new("--local restores the own keys of a region, and the target is not a region.").advise(
                 "If it was rebuilt, link it first with `larder geo refresh` or `larder geo add-region`. Otherwise leave the flag out.",
             )
@@ -94,4 +96,12 @@ impl Scope {
             })
         })
     }
+}
+
+/// The settings of the target, if it is a region.
+pub fn settings_of(session: &mut Session) -> Result<Option<Settings>, Failure> {
+    let survey = session.survey();
+    let is_region = |node: &&Node| survey.info(node.id).is_some_and(Info::is_region);
+    let address = survey.layout.owners().find(is_region).map(|node| node.address.clone());
+    address.map(|address| settings_at(&mut session.pool, &address)).transpose()
 }

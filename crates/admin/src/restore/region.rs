@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use larder_cluster::layout::Node;
 use larder_persist::rdb::Entry;
 use larder_regions::{Mode, Settings};
 use larder_remote::{Connection, Error};
@@ -11,13 +10,13 @@ use larder_store::Typed;
 use larder_store::ValueRef;
 use larder_store::value::module::json::Document;
 
-use super::own_keys::OFFER;
+use super::own_keys::{OFFER, settings_of};
 use super::source::Source;
 use super::{Existing, values};
 use crate::backup::{counted, now};
 use crate::info::Info;
 use crate::operation::{Failure, Session, in_each_database};
-use crate::regions::{links_of, scan, settings_at};
+use crate::regions::{links_of, scan};
 use crate::survey::Survey;
 
 /// Time for links that are just starting.
@@ -82,14 +81,6 @@ pub fn offer_own_keys(session: &Session, source: &Source, failure: Failure) -> F
     }
     let advice = format!("{OFFER} {}", failure.advice());
     failure.advise(advice)
-}
-
-/// The settings of the target, if it is a region.
-pub fn settings_of(session: &mut Session) -> Result<Option<Settings>, Failure> {
-    let survey = session.survey();
-    let is_region = |node: &&Node| survey.info(node.id).is_some_and(Info::is_region);
-    let address = survey.layout.owners().find(is_region).map(|node| node.address.clone());
-    address.map(|address| settings_at(&mut session.pool, &address)).transpose()
 }
 
 /// The number of keys in the files that would be shared. Fails for one that a region refuses.

@@ -54,13 +54,13 @@ fn no_deletion_is_lost_while_the_prefixes_change() {
     let is_done = AtomicBool::new(false);
     let deleted = std::thread::scope(|scope| {
         let deleter = scope.spawn(|| {
-            let mut client = a.connect();
-            let running = (0..KEYS).take_while(|_| !is_done.load(Ordering::Relaxed));
-            let delete = |at| {
-                client.ask(format!("DEL {}", names(at)));
+            let (mut client, mut count) = (a.connect(), 0);
+            while count < KEYS && !is_done.load(Ordering::Relaxed) {
+                client.ask(format!("DEL {}", names(count)));
+                count += 1;
                 std::thread::sleep(Duration::from_millis(1));
-            };
-            running.map(delete).count()
+            }
+            count
         });
         let result = change(&a, "--invalidate new: --local c:lock:");
         is_done.store(true, Ordering::Relaxed);

@@ -8,7 +8,7 @@ use larder_testing::Relay;
 
 use super::super::app::App;
 use super::super::clients::memcached;
-use super::super::features::ALLKEYS_LRU;
+use super::super::features::{ALLKEYS_LRU, KEPT_KEYS};
 use super::super::ledger::Keeps;
 use super::super::replies::number;
 use super::super::stage::{ABROAD, HOME, PASSWORD, Pace, Port, nap};
@@ -99,8 +99,9 @@ pub fn add(world: &mut World) -> Result<()> {
     world.publish();
     let stage = Arc::clone(&world.stage);
     let mut app = App::new(&stage, Port::Usual, 0);
-    if number(&world.ask(port, &format!("EXISTS {CACHED}"))?) != Some(0) {
-        stage.report("join-keeps-stale-keys", format!("{CACHED} has outlasted the join"));
+    let left = number(&world.ask(port, &format!("EXISTS {CACHED}"))?);
+    if left != Some(world.features.has(KEPT_KEYS).into()) {
+        stage.report("join-drops-wrong-keys", format!("EXISTS {CACHED} gives {left:?}"));
     }
     let found = number(&app.insist(HOME, BROUGHT, &format!("EXISTS {BROUGHT}"))?);
     if found != Some(1) && !world.features.has(ALLKEYS_LRU) {
