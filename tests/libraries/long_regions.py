@@ -104,3 +104,17 @@ class Joins(unittest.TestCase):
             us.get("change/changed-later")
             assert asia.get("page/changed-later") == "0"
             self.join([eu, us, asia], "--merge-shared")
+
+    def test_locks_and_messages_stay_in_their_region(self) -> None:
+        eu, us = (Region(name, self.rows) for name in ["eu", "us"])
+        geo("create", *PREFIXES, f"eu={eu.address}", f"us={us.address}")
+        subscriber = eu.cache.client.pubsub()
+        subscriber.subscribe(":news")
+        assert subscriber.get_message(timeout=60)["type"] == "subscribe"
+        assert (eu.get("lock"), us.get("lock?release"), eu.get("page/busy")) == ("True", "True", "0")
+        us.cache.client.publish(":news", "from us")
+        us.get("change/busy")
+        until(lambda: eu.get("page/busy") == "1")
+        assert eu.get("lock") == "False"
+        eu.cache.client.publish(":news", "from eu")
+        assert subscriber.get_message(timeout=60)["data"] == b"from eu"

@@ -43,7 +43,15 @@ def user(request: HttpRequest) -> HttpResponse:
     return HttpResponse(request.session.get("user", ""))
 
 
-urlpatterns = [path("page/<name>", page), path("change/<name>", change), path("log-in/<name>", log_in), path("user", user)]
+def lock(request: HttpRequest) -> HttpResponse:
+    report = cache.lock("lock:report", timeout=600)
+    is_taken = report.acquire(blocking=False)
+    if is_taken and "release" in request.GET:
+        report.release()
+    return HttpResponse(str(is_taken))
+
+
+urlpatterns = [path("page/<name>", page), path("change/<name>", change), path("log-in/<name>", log_in), path("user", user), path("lock", lock)]
 
 
 class Server(ThreadingMixIn, WSGIServer):
