@@ -151,10 +151,14 @@ def play(site: Site) -> None:
             assert site.database(number).mget(KEYS) == [f"{number}:{key}" for key in KEYS], f"database {number} has lost keys"
 
     passed("One shard")
-    larder("cluster", "failover", "--from", site.primaries()[0]["address"], "--yes")
+    primary = site.primaries()[0]["address"]
+    larder("cluster", "failover", primary, "--from", primary, "--yes")
     passed("A planned failover")
 
     site.resize(*MACHINES[3:], "--shards", "3")
+    # The former HAProxy closes its clients at any moment.
+    time.sleep(6)
+    passed("A reload of HAProxy", is_planned=False)
     refusal = larder("cluster", "apply", "--yes", fails=True)
     proposal = re.search(r"larder (cluster database unshard \S+ 0)$", refusal, re.MULTILINE)
     assert proposal, refusal

@@ -168,13 +168,7 @@ impl Need {
                     .and_then(|()| conda("kubernetes-helm=3.15.1", &tool_folder("helm3")))
                     .context("set LARDER_KUBERNETES to the folder of these programs")
             }
-            Need::Containerd => require(&[
-                (&["containerd", "--version"], "containerd (Debian: containerd, runc)"),
-                (&["test", "-x", "/usr/lib/cni/ptp"], "CNI (Debian: containernetworking-plugins)"),
-                (&["iptables", "--version"], "iptables (Debian: iptables)"),
-                (&["nft", "--version"], "nft (Debian: nftables)"),
-                (&["catatonit", "--version"], "catatonit (Debian: catatonit)"),
-            ]),
+            Need::Containerd => provide_containerd(),
             Need::Podman => require(&[
                 (&["podman", "--version"], "podman (Debian: podman, crun)"),
                 (&["busybox", "true"], "BusyBox (Debian: busybox-static)"),
@@ -282,6 +276,16 @@ fn provide_peer(peer: Peer) -> Result<()> {
     conda(&package, &peer.folder()).with_context(|| format!("set {variable} to its path"))?;
     ensure!(peer.find().is_some(), "the program in {} does not run", peer.folder().display());
     Ok(())
+}
+
+fn provide_containerd() -> Result<()> {
+    require(&[
+        (&["containerd", "--version"], "containerd (Debian: containerd, runc)"),
+        (&["test", "-x", "/usr/lib/cni/ptp"], "CNI (Debian: containernetworking-plugins)"),
+        (&["iptables", "--version"], "iptables (Debian: iptables)"),
+        (&["nft", "--version"], "nft (Debian: nftables)"),
+        (&["catatonit", "--version"], "catatonit (Debian: catatonit)"),
+    ])
 }
 
 fn provide_applications() -> Result<()> {

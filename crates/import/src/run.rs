@@ -167,6 +167,11 @@ fn require_sense(request: &Request) -> Result<(), Failure> {
 }
 
 impl Inspection<'_> {
+    fn sample(&mut self) -> Result<Amount> {
+        let Inspection { request, source_shape, target_shape, selection, lacks, .. } = self;
+        inspect::sample(&request.source, source_shape, selection, target_shape, lacks)
+    }
+
     /// Shows the plan. Returns `None` after a dry run.
     fn plan(
         mut self,
@@ -189,13 +194,7 @@ impl Inspection<'_> {
             choice.method.description(),
             reason.unwrap_or_default()
         ));
-        let amount = inspect::sample(
-            &request.source,
-            &self.source_shape,
-            self.selection,
-            &self.target_shape,
-            &mut self.lacks,
-        )?;
+        let amount = self.sample()?;
         inspect::require_writable(
             &request.target,
             &self.target_shape,

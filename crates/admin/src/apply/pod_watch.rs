@@ -10,8 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use ureq::Agent;
 
-use super::rollout::text;
-use super::stateful_set::{bearer, find_api, object_in};
+use super::stateful_set::{bearer, find_api, object_in, text};
 use crate::operation::Failure;
 
 const LABEL: &str = "larder/reachable";

@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::pod_watch;
-use super::stateful_set::StatefulSet;
+use super::stateful_set::{StatefulSet, text};
 use crate::operation::{Failure, Operator, Session, protection, unrest};
 use crate::survey::Survey;
 
@@ -189,10 +189,6 @@ fn quantity(text: &str) -> Option<u64> {
         _ => return number.checked_mul(10_u64.checked_pow(unit.strip_prefix('e')?.parse().ok()?)?),
     };
     number.checked_mul(u64::pow(if unit.ends_with('i') { 1024 } else { 1000 }, power))
-}
-
-pub(super) fn text<'a>(object: &'a Value, path: &str) -> &'a str {
-    object.pointer(path).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The item of a list whose `key` has this value, or null.

@@ -205,7 +205,7 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
 }
 
 /// Tells clients that a database has changed its kind, and so may be on other nodes now. In the exclusive section.
-pub(super) fn reroute_databases(server: &dyn ClusterHost, states: &mut Others<'_>) {
+pub fn reroute_databases(server: &dyn ClusterHost, states: &mut Others<'_>) {
     server.engine().keyspace.tags().refuse_loads_in(&SlotSet::all());
     for state in states.iter_mut() {
         for client in state.clients.iter_mut().filter_map(|place| place.client.as_deref_mut()) {

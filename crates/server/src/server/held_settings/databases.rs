@@ -7,13 +7,14 @@ use std::hash::{BuildHasher, RandomState};
 
 use larder_base::DatabaseSet;
 use larder_cluster::nodes_conf::NodesConf;
+use larder_engine::restrictions::Restriction;
 use larder_settings::map::ClusterId;
 use larder_settings::{Edit, Key, Kind, Map};
 use larder_store::DbIndex;
 
 use super::State;
 use crate::cluster::conf_file::ConfFile;
-use crate::cluster::databases::enact;
+use crate::cluster::{Request, slots};
 use crate::node::client_slots::Others;
 use crate::server::Server;
 use crate::system::clock::now;
@@ -96,6 +97,25 @@ fn install_over(
     enact(server, others, unsharded, closed);
 }
 
+/// Puts both sets in force. `states` are the workers in the exclusive section, and `None` before they serve.
+fn enact(
+    server: &Server,
+    states: Option<&mut Others<'_>>,
+    unsharded: DatabaseSet,
+    closed: DatabaseSet,
+) {
+    let engine = &server.node.engine;
+    *server.cluster.closed_databases.lock() = closed;
+    engine.restrictions.set(Restriction::ClosedDatabase, !closed.is_empty());
+    engine.restrictions.set(Restriction::Unsharded, !unsharded.is_empty());
+    if engine.keyspace.unsharded() != unsharded {
+        engine.keyspace.set_unsharded(unsharded);
+        states.into_iter().for_each(|states| slots::reroute_databases(server, states));
+        // The core records the list in nodes.conf.
+        server.cluster.send(Request::Look);
+    }
+}
+
 /// Forgets the list, because the node has left its cluster.
 pub fn discard(server: &Server) {
     server.node.exclusively_unless(&server.node.stopping, |others| {
@@ -150,7 +170,7 @@ fn check_support(server: &Server) -> Result<(), String> {
     }
     server.cluster.member_before_0_7(false).map_or(Ok(()), |id| {
         Err(format!(
-            "The node {id} is not known to run Larder 0.7, which unsharded databases need. Start, upgrade or remove it"
+            "TRYAGAIN The node {id} is not known to run Larder 0.7, which unsharded databases need. Start, upgrade or remove it"
         ))
     })
 }
