@@ -6,8 +6,6 @@ use larder_base::time::Millis;
 use larder_base::{Rng, Slot};
 
 use super::action::{Action, CommandError, LogLevel};
-use super::arriving::Import;
-use super::departed::Departed;
 use super::election::{Abstention, Election};
 use super::event::{Command, DataReport, Event, LinkId};
 use super::faults::Faults;
@@ -19,6 +17,8 @@ use super::members::Members;
 use super::node::NodeKey;
 use super::output::Output;
 use super::settings::Settings;
+use super::slots::departed::Departed;
+use super::slots::import_state::Import;
 use super::state::Availability;
 use super::stats::Stats;
 use super::upkeep_state::Upkeep;

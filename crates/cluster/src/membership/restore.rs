@@ -6,10 +6,10 @@ use larder_base::Slot;
 use larder_base::time::Millis;
 
 use super::action::LogLevel;
-use super::arriving::{Import, Stage};
 use super::core::Core;
 use super::node::{Health, Node, NodeKey, NodeRole};
 use super::query::Asker;
+use super::slots::import_state::{Import, Stage};
 use crate::bus::{Address, Extensions, flags};
 use crate::node_id::NodeId;
 use crate::nodes_conf::{ExtraFields, NodeLine, NodesConf};

@@ -1,9 +1,9 @@
 //! Slots that come here whole while keepers are on. The roster decides the last step, and the agent says how long the keys
 //! must be kept.
 
-use crate::membership::arriving::Stage;
 use crate::membership::commands::{Reply, fail, ok};
 use crate::membership::core::Core;
+use crate::membership::slots::import_state::Stage;
 use crate::node_id::NodeId;
 use crate::slot_import::SlotImport;
 

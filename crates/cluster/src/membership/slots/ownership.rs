@@ -4,12 +4,12 @@
 use larder_base::Slot;
 use larder_base::time::Millis;
 
-use super::action::LogLevel;
-use super::core::Core;
-use super::event::LinkId;
-use super::node::{Node, NodeKey, NodeRole};
 use crate::SlotSet;
 use crate::bus::{Body, ExtensionSet, Header, Kind};
+use crate::membership::action::LogLevel;
+use crate::membership::core::Core;
+use crate::membership::event::LinkId;
+use crate::membership::node::{Node, NodeKey, NodeRole};
 use crate::node_id::NodeId;
 
 /// A slot that its owner has released stays free for at least this long, so that the node that got it can claim it.
@@ -28,7 +28,7 @@ struct Claim<'a> {
 impl Core {
     /// Compares the slots in a heartbeat with what is known, and tells the sender if it is behind. `followed` is the primary
     /// that the sender has followed until now.
-    pub(super) fn learn_claims(
+    pub(in crate::membership) fn learn_claims(
         &mut self,
         sender: NodeKey,
         header: &Header,
@@ -60,7 +60,11 @@ impl Core {
 
     /// Whether every node that could own a slot which `source` released at `since` has answered after that, so that its claim
     /// would be known here. Pings the nodes that have not.
-    pub(super) fn has_heard_all_claims(&mut self, since: Millis, source: Option<NodeKey>) -> bool {
+    pub(in crate::membership) fn has_heard_all_claims(
+        &mut self,
+        since: Millis,
+        source: Option<NodeKey>,
+    ) -> bool {
         let may_own = |node: &&Node| {
             Some(node.key) != source && !node.handshake && (!node.is_failed() || node.owns_slots())
         };
@@ -79,14 +83,19 @@ impl Core {
 
     /// Tells a node that claims slots by an older epoch than their owner who that is. It may be a primary that was replaced
     /// while it was away.
-    pub(super) fn correct(&mut self, sender: NodeKey, header: &Header) {
+    pub(in crate::membership) fn correct(&mut self, sender: NodeKey, header: &Header) {
         if let Some(update) = self.correction(sender, header) {
             self.send_to(sender, update);
         }
     }
 
     /// The same on the link of a ping, ahead of the answer: that answer lets a primary serve again.
-    pub(super) fn correct_before_answer(&mut self, link: LinkId, sender: NodeKey, header: &Header) {
+    pub(in crate::membership) fn correct_before_answer(
+        &mut self,
+        link: LinkId,
+        sender: NodeKey,
+        header: &Header,
+    ) {
         let is_known = self.members.get(sender).is_some_and(|node| node.slots == header.slots);
         if header.replica_of.is_none()
             && self.heeds_claims(header)
@@ -113,7 +122,12 @@ impl Core {
     }
 
     /// Another node knows an owner with a newer epoch.
-    pub(super) fn update_received(&mut self, owner: NodeId, epoch: u64, slots: &SlotSet) {
+    pub(in crate::membership) fn update_received(
+        &mut self,
+        owner: NodeId,
+        epoch: u64,
+        slots: &SlotSet,
+    ) {
         let Some(key) = self.members.key_of(owner) else { return };
         if key == self.members.me.key {
             return;
@@ -167,7 +181,7 @@ impl Core {
     }
 
     /// Tools look for these words.
-    pub(super) fn log_empty(&mut self, heir: NodeKey) {
+    pub(in crate::membership) fn log_empty(&mut self, heir: NodeKey) {
         let id = self.members.get(heir).map(|node| node.id.to_string()).unwrap_or_default();
         let line = format!("My last slot was migrated to node {id}. I am now an empty primary.");
         self.log(LogLevel::Notice, line);
@@ -267,7 +281,7 @@ impl Core {
     }
 
     /// A replica whose primary became a replica follows that one's primary.
-    pub(super) fn leave_replica_chain(&mut self) {
+    pub(in crate::membership) fn leave_replica_chain(&mut self) {
         let me = self.members.me.key;
         let Some(primary) = self.members.me.primary().and_then(|key| self.members.get(key)) else {
             return;
@@ -282,7 +296,7 @@ impl Core {
     }
 
     /// Makes this node a replica.
-    pub(super) fn follow(&mut self, primary: NodeKey) {
+    pub(in crate::membership) fn follow(&mut self, primary: NodeKey) {
         let me = self.members.me.key;
         if primary == me || self.members.me.primary() == Some(primary) {
             return;
@@ -316,7 +330,7 @@ impl Core {
     }
 
     /// Makes this replica the primary of its shard's slots. Its epoch must be new already.
-    pub(super) fn replace_primary(&mut self) {
+    pub(in crate::membership) fn replace_primary(&mut self) {
         let Some(old) = self.members.me.primary() else { return };
         let me = self.members.me.key;
         let slots = self.members.get(old).map(|node| node.slots.clone()).unwrap_or_default();
@@ -328,7 +342,7 @@ impl Core {
     }
 
     /// Makes this replica a primary. It has the slots of its shard already.
-    pub(super) fn become_primary(&mut self) {
+    pub(in crate::membership) fn become_primary(&mut self) {
         // A shard keeps its identity when its primary changes.
         self.members.me.about.shard_id = Some(self.shard_id_under(self.followed_node()));
         self.members.me.role = NodeRole::Primary;
@@ -344,13 +358,13 @@ impl Core {
     }
 
     /// The ID of this node's shard while `primary` leads it. Redis 7.0 has no shard IDs: its node ID stands in, as in CLUSTER SHARDS.
-    pub(super) fn shard_id_under(&self, primary: Option<&Node>) -> NodeId {
+    pub(in crate::membership) fn shard_id_under(&self, primary: Option<&Node>) -> NodeId {
         let primary = primary.unwrap_or(&self.members.me);
         primary.about.shard_id.unwrap_or(primary.id)
     }
 
     /// Takes a new epoch without asking anybody, unless this node has the greatest already.
-    pub(super) fn bump_epoch(&mut self) -> bool {
+    pub(in crate::membership) fn bump_epoch(&mut self) -> bool {
         let own = self.members.me.config_epoch;
         if own != 0 && own == self.members.epoch_max() {
             return false;
@@ -360,7 +374,7 @@ impl Core {
         true
     }
 
-    pub(super) fn take_next_epoch(&mut self) -> u64 {
+    pub(in crate::membership) fn take_next_epoch(&mut self) -> u64 {
         self.current_epoch = self.current_epoch.saturating_add(1);
         self.members.me.config_epoch = self.current_epoch;
         self.save_now();

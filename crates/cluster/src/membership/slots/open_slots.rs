@@ -3,13 +3,13 @@
 
 use larder_base::Slot;
 
-use super::action::{CommandError, LogLevel};
-use super::commands::{Reply, fail, ok};
-use super::core::Core;
-use super::event::SlotChange;
-use super::node::NodeKey;
 use crate::SlotSet;
 use crate::bus::Kind;
+use crate::membership::action::{CommandError, LogLevel};
+use crate::membership::commands::{Reply, fail, ok};
+use crate::membership::core::Core;
+use crate::membership::event::SlotChange;
+use crate::membership::node::NodeKey;
 use crate::node_id::NodeId;
 
 impl Core {
@@ -82,7 +82,7 @@ impl Core {
         }
     }
 
-    pub(super) fn set_slot(&mut self, number: u16, change: &SlotChange) -> Reply {
+    pub(in crate::membership) fn set_slot(&mut self, number: u16, change: &SlotChange) -> Reply {
         let (slot, node) = self.judge_slot_change(number, change)?;
         let state = |core: &Core| {
             let members = &core.members;
@@ -152,7 +152,7 @@ impl Core {
     }
 
     /// The last step of a move was done at the source and missed here, perhaps by the primary that this node has replaced.
-    pub(super) fn take_abandoned_slots(&mut self) {
+    pub(in crate::membership) fn take_abandoned_slots(&mut self) {
         if self.members.importing.is_empty() || !self.members.me.is_primary() {
             self.abandoned.clear();
             return;
@@ -182,13 +182,13 @@ impl Core {
     }
 
     /// Whether a node belongs to the shard of this one, which a replica joins when it begins to follow.
-    pub(super) fn shares_shard(&self, key: NodeKey) -> bool {
+    pub(in crate::membership) fn shares_shard(&self, key: NodeKey) -> bool {
         let own = self.members.me.about.shard_id;
         own.is_some() && own == self.members.get(key).and_then(|node| node.about.shard_id)
     }
 
     /// The primary of this replica begins, gives up or ends the move of a slot.
-    pub(super) fn primary_set_slot(&mut self, number: u16, change: &SlotChange) {
+    pub(in crate::membership) fn primary_set_slot(&mut self, number: u16, change: &SlotChange) {
         let (Some(slot), Some(primary)) = (Slot::new(number), self.members.me.primary()) else {
             return;
         };
@@ -223,7 +223,7 @@ impl Core {
 
     /// Completes the SETSLOT NODE commands of the primary that this node has replaced. That primary may have saved a claim that
     /// nobody heard. If the slots stayed open, it would win them with its old data when it returns.
-    pub(super) fn take_promised_slots(&mut self) {
+    pub(in crate::membership) fn take_promised_slots(&mut self) {
         for slot in std::mem::take(&mut self.promised).iter() {
             let source = self.members.importing.get(&slot).copied();
             if source.is_some() && source == self.members.owner(slot) {
@@ -234,7 +234,7 @@ impl Core {
     }
 
     /// A full copy tells all slots that are on the move.
-    pub(super) fn take_open_slots(&mut self, text: &str) {
+    pub(in crate::membership) fn take_open_slots(&mut self, text: &str) {
         if !self.members.me.is_replica() {
             return;
         }

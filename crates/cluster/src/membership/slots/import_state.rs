@@ -2,12 +2,12 @@
 
 use larder_base::time::Millis;
 
-use super::event::LinkId;
+use crate::membership::event::LinkId;
 use crate::slot_import::SlotImport;
 
 /// How far an import is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(in crate::membership) enum Stage {
     /// Data comes.
     Arriving,
     /// All data is here.
@@ -43,13 +43,13 @@ impl Stage {
 
 /// A ping, identified by its outbound link and its number on that link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Ping {
+pub(in crate::membership) struct Ping {
     pub link: LinkId,
     pub number: u64,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Import {
+pub(in crate::membership) struct Import {
     pub about: SlotImport,
     pub stage: Stage,
     /// A ping that was sent to the source after the move began.

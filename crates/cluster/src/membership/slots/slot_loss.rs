@@ -2,14 +2,14 @@
 //! node may hear of that before it hears the new owner's claim. It must not take the slots for unserved in between, because
 //! its clients would get `CLUSTERDOWN` during a planned change.
 
-use super::core::Core;
-use super::node::{Node, NodeKey};
 use crate::bus::{Header, Kind};
+use crate::membership::core::Core;
+use crate::membership::node::{Node, NodeKey};
 
 impl Core {
     /// Whether the sender's new role has to wait for the claim of the replica that has replaced it. The sender redirects
     /// clients meanwhile. The wait ends when that replica is heard or suspected.
-    pub(super) fn awaits_heir(&mut self, sender: NodeKey, header: &Header) -> bool {
+    pub(in crate::membership) fn awaits_heir(&mut self, sender: NodeKey, header: &Header) -> bool {
         let is_unheard = |heir: &&Node| {
             heir.primary() == Some(sender) && heir.config_epoch < header.config_epoch
         };
@@ -21,7 +21,7 @@ impl Core {
     }
 
     /// Binds the sender's last slots to the primary that it says has them, until any node claims them.
-    pub(super) fn pass_slots_to_heir(&mut self, sender: NodeKey, header: &Header) {
+    pub(in crate::membership) fn pass_slots_to_heir(&mut self, sender: NodeKey, header: &Header) {
         let own_shard = self.members.my_primary().map(|node| node.key);
         // The two shards that take part learn the outcome from the claim alone.
         let is_other = |heir: &&Node| ![Some(sender), Some(heir.key)].contains(&own_shard);

@@ -11,13 +11,13 @@ use std::collections::BTreeSet;
 
 use larder_base::Slot;
 
-use super::action::Action;
-use super::commands::{Reply, fail, ok};
-use super::core::Core;
-use super::event::LinkId;
-use super::node::NodeKey;
 use crate::SlotSet;
 use crate::bus::{Header, Kind, status};
+use crate::membership::action::Action;
+use crate::membership::commands::{Reply, fail, ok};
+use crate::membership::core::Core;
+use crate::membership::event::LinkId;
+use crate::membership::node::NodeKey;
 use crate::node_id::NodeId;
 
 /// A slot without keys stays recorded for this long: reports of the data and the replication stream lag behind the bus.
@@ -42,7 +42,7 @@ impl Core {
     }
 
     /// Lets `target` request these slots. Writes are paused until it has, or until [`Core::keep_slots`].
-    pub(super) fn grant_slots(&mut self, target: NodeId, slots: SlotSet) -> Reply {
+    pub(in crate::membership) fn grant_slots(&mut self, target: NodeId, slots: SlotSet) -> Reply {
         if self.manual.replica().is_some() {
             return fail("A failover occurred during slot export");
         }
@@ -52,7 +52,11 @@ impl Core {
 
     /// The claims in a primary's PING, without the slots of this shard that it has no grant for. A node that really owns them also
     /// claims them in its PONG, so it is asked for one.
-    pub(super) fn without_late_request(&mut self, sender: NodeKey, header: &Header) -> SlotSet {
+    pub(in crate::membership) fn without_late_request(
+        &mut self,
+        sender: NodeKey,
+        header: &Header,
+    ) -> SlotSet {
         let may_request = header.status & status::PRESENT != 0 && !self.shares_shard(sender);
         let own = self.members.my_primary().filter(|node| may_request && node.key != sender);
         let Some(own) = own.filter(|node| node.slots.intersects(&header.slots)) else {
@@ -69,7 +73,7 @@ impl Core {
 
     /// Calls off a granted move. The link on which the request would come is closed too, so that the request cannot be taken for
     /// that of a later move.
-    pub(super) fn keep_slots(&mut self, target: NodeId, slots: &SlotSet) -> Reply {
+    pub(in crate::membership) fn keep_slots(&mut self, target: NodeId, slots: &SlotSet) -> Reply {
         self.granted.retain(|(_, granted)| !granted.intersects(slots));
         let me = self.members.me.key;
         if slots.iter().any(|slot| self.members.owner(slot) != Some(me)) {
@@ -85,7 +89,7 @@ impl Core {
     }
 
     /// Records slots that this node's shard has lost to another shard.
-    pub(super) fn slots_departed(&mut self, slots: &SlotSet) {
+    pub(in crate::membership) fn slots_departed(&mut self, slots: &SlotSet) {
         self.departed.slots.extend(slots.iter());
         self.departed.grown = Some(self.now);
         self.departed.pinged = Some(self.now);
@@ -95,7 +99,7 @@ impl Core {
 
     /// Deletes the keys of departed slots that the sender of a PONG owns. A PING is no proof of ownership, because a target
     /// requests slots with one.
-    pub(super) fn delete_departed(&mut self, sender: NodeKey, header: &Header) {
+    pub(in crate::membership) fn delete_departed(&mut self, sender: NodeKey, header: &Header) {
         if !self.departed.slots.intersects(&header.slots)
             || !self.members.me.is_primary()
             || !self.is_in_majority()
@@ -122,7 +126,7 @@ impl Core {
 
     /// Whether a working node is about to claim slots that this primary has released. A replica that took over now would claim
     /// them too.
-    pub(super) fn is_releasing_slots(&self) -> bool {
+    pub(in crate::membership) fn is_releasing_slots(&self) -> bool {
         let owners = self.unconfirmed_slots().filter_map(|slot| self.members.owner(slot));
         let mut owners = owners.filter_map(|key| self.members.get(key));
         !self.has_keepers() && owners.any(|node| self.is_in_contact(node))
@@ -133,7 +137,7 @@ impl Core {
     }
 
     /// Forgets departed slots that have no keys any more or are coming back, and asks the owners of the others to confirm.
-    pub(super) fn review_departed(&mut self) {
+    pub(in crate::membership) fn review_departed(&mut self) {
         let own = &self.members.me.slots;
         self.granted.retain(|(_, slots)| slots.difference(own).is_empty());
         if self.departed.slots.is_empty() {

@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use larder_base::Slot;
 
-use super::action::{Action, CommandError, LogLevel};
-use super::arriving::{Import, Ping, Stage};
-use super::commands::{Reply, fail, ok};
-use super::core::Core;
-use super::node::{Node, NodeKey};
+use super::import_state::{Import, Ping, Stage};
 use crate::SlotSet;
 use crate::bus::{self, Kind, Message};
+use crate::membership::action::{Action, CommandError, LogLevel};
+use crate::membership::commands::{Reply, fail, ok};
+use crate::membership::core::Core;
+use crate::membership::node::{Node, NodeKey};
 use crate::node_id::NodeId;
 use crate::slot_import::{IMPORTS_MAX, SlotImport};
 
@@ -62,11 +62,11 @@ impl Core {
         }
     }
 
-    pub(super) fn is_arriving(&self, slot: Slot) -> bool {
+    pub(in crate::membership) fn is_arriving(&self, slot: Slot) -> bool {
         self.imports.iter().any(|import| import.about.slots.contains(slot))
     }
 
-    pub(super) fn begin_import(&mut self, about: SlotImport) -> Reply {
+    pub(in crate::membership) fn begin_import(&mut self, about: SlotImport) -> Reply {
         self.check_import(about.source.as_str(), &about.slots)?;
         if self.imports.iter().any(|import| import.about.name == about.name) {
             return fail("A slot migration of this name is under way");
@@ -84,7 +84,7 @@ impl Core {
         self.imports.iter().find(|import| import.about.name == name)
     }
 
-    pub(super) fn set_stage(&mut self, name: NodeId, stage: Stage) {
+    pub(in crate::membership) fn set_stage(&mut self, name: NodeId, stage: Stage) {
         if let Some(import) = self.imports.iter_mut().find(|import| import.about.name == name) {
             import.stage = stage;
         }
@@ -95,7 +95,7 @@ impl Core {
     }
 
     /// All data is here. Chooses the link for the request before the source grants it, so the source knows which link to close.
-    pub(super) fn prepare_import(&mut self, name: NodeId) -> Reply {
+    pub(in crate::membership) fn prepare_import(&mut self, name: NodeId) -> Reply {
         let import = self.import_named(name).filter(|import| import.stage == Stage::Arriving);
         let Some(import) = import.cloned() else { return fail(NO_SUCH_IMPORT) };
         // A node also answers strangers. The source has known this node since the move began, so only an answer to a later ping
@@ -117,7 +117,7 @@ impl Core {
     }
 
     /// The source holds writes back and has granted the move: requests the slots from it.
-    pub(super) fn request_slots(&mut self, name: NodeId) -> Reply {
+    pub(in crate::membership) fn request_slots(&mut self, name: NodeId) -> Reply {
         let import = self.import_named(name).filter(|_| self.members.me.is_primary());
         let Some(Import { about, stage: Stage::Prepared { link, since }, .. }) = import.cloned()
         else {
@@ -153,7 +153,7 @@ impl Core {
     }
 
     /// Whether this node's view is recent enough to take a new epoch or delete keys. A primary that was away may have been replaced.
-    pub(super) fn is_in_majority(&self) -> bool {
+    pub(in crate::membership) fn is_in_majority(&self) -> bool {
         self.now < self.deadline()
     }
 
@@ -182,7 +182,7 @@ impl Core {
     }
 
     /// The data plane gives up. Once the slots were requested, only the source can end the import.
-    pub(super) fn abort_import(&mut self, name: NodeId) -> Reply {
+    pub(in crate::membership) fn abort_import(&mut self, name: NodeId) -> Reply {
         if self.import_named(name).is_some_and(|import| !import.stage.is_complete()) {
             self.drop_import(name);
         }
@@ -190,7 +190,7 @@ impl Core {
     }
 
     /// It comes to nothing: its keys are to go.
-    pub(super) fn drop_import(&mut self, name: NodeId) {
+    pub(in crate::membership) fn drop_import(&mut self, name: NodeId) {
         let import = self.import_named(name).filter(|import| import.stage != Stage::Dropped);
         if let Some(about) = import.map(|import| import.about.clone()) {
             self.set_stage(name, Stage::Dropped);
@@ -201,14 +201,14 @@ impl Core {
     }
 
     /// An import is over: its slots have an owner, or the keys of a dropped one are gone.
-    pub(super) fn import_dropped(&mut self, name: NodeId) {
+    pub(in crate::membership) fn import_dropped(&mut self, name: NodeId) {
         self.imports.retain(|import| import.about.name != name);
         self.save_unsynced();
         self.topology_changed();
     }
 
     /// On a replica: its primary begins to take slots in, or a full copy tells of them.
-    pub(super) fn primary_imports(&mut self, about: SlotImport) {
+    pub(in crate::membership) fn primary_imports(&mut self, about: SlotImport) {
         if !self.members.me.is_replica() || self.imports.len() >= IMPORTS_MAX {
             return;
         }
@@ -219,7 +219,7 @@ impl Core {
     }
 
     /// On a replica: an import ends. Its primary claims the slots, or deletes their keys.
-    pub(super) fn primary_ends_import(&mut self, name: NodeId, complete: bool) {
+    pub(in crate::membership) fn primary_ends_import(&mut self, name: NodeId, complete: bool) {
         if !self.members.me.is_replica() {
             return;
         }
@@ -232,7 +232,7 @@ impl Core {
     }
 
     /// Ends what a primary left behind that this node has replaced, or its own earlier process.
-    pub(super) fn inherit_imports(&mut self) {
+    pub(in crate::membership) fn inherit_imports(&mut self) {
         self.take_promised_slots();
         for Import { about, stage, .. } in self.imports.clone() {
             if stage.is_complete() {
@@ -249,7 +249,7 @@ impl Core {
     }
 
     /// Looks after the imports while the source's claims decide them.
-    pub(super) fn review_imports_by_claims(&mut self) {
+    pub(in crate::membership) fn review_imports_by_claims(&mut self) {
         for import in self.imports.clone() {
             match self.members.me.is_replica() {
                 true => self.review_on_replica(&import),
