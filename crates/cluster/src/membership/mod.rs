@@ -23,10 +23,7 @@
 //! Queries (CLUSTER NODES, SLOTS, ...) are answered at once by `core.query(now, query)`.
 
 mod action;
-mod admission;
 mod authority;
-mod balance;
-mod balance_plan;
 mod candidacy;
 mod commands;
 mod core;
@@ -44,6 +41,7 @@ mod handover;
 mod heartbeat;
 mod held_settings;
 mod invariants;
+mod joining;
 mod keepers;
 mod keeping;
 mod lag;
@@ -61,13 +59,9 @@ mod queries;
 mod query;
 mod receive;
 mod recovery;
-mod removal;
-mod replacement;
-mod replica_migration;
 mod rescue;
 mod restore;
 mod revival;
-mod seeds;
 mod send_queue;
 mod services;
 mod settings;
@@ -76,8 +70,6 @@ mod state;
 mod stats;
 mod tick;
 mod unsaved;
-mod upkeep;
-mod upkeep_state;
 
 pub use action::{Action, CommandError, Frame, Lane, Lasting, LogLevel};
 pub use core::{Core, Start};

@@ -3,16 +3,20 @@
 //!
 //! Members are not asked, so the secret can change node by node. Only TLS protects against a forged member ID.
 
-use super::action::Action;
-use super::core::Core;
-use super::event::LinkId;
 use super::seeds::{CALL_MS, CALLS_MAX};
-use super::upkeep_state::{Applicant, Inquiry};
+use super::state::{Applicant, Inquiry};
 use crate::bus::{Body, Decoded, Header, Introduction, Kind, Message, Nonces};
+use crate::membership::action::Action;
+use crate::membership::core::Core;
+use crate::membership::event::LinkId;
 
 impl Core {
     /// Whether a message must wait for its sender's proof. Other kinds of message from unknown nodes have no effect anyway.
-    pub(super) fn needs_proof(&self, link: LinkId, Message { header, body }: &Message) -> bool {
+    pub(in crate::membership) fn needs_proof(
+        &self,
+        link: LinkId,
+        Message { header, body }: &Message,
+    ) -> bool {
         if !self.settings.upkeep.requires_secret
             || !matches!(body, Body::Heartbeat { kind: Kind::Ping | Kind::Meet, .. })
             || self.members.key_of(header.sender).is_some()
@@ -38,7 +42,7 @@ impl Core {
     }
 
     /// Asks the sender of a greeting for its proof. A sender whose link is closed instead connects again.
-    pub(super) fn inquire(&mut self, greeted_on: LinkId, greeting: Message) {
+    pub(in crate::membership) fn inquire(&mut self, greeted_on: LinkId, greeting: Message) {
         let applicant = self.applicant(greeted_on, &greeting.header);
         let inquiries = &self.upkeep.admission.inquiries;
         if inquiries.len() >= CALLS_MAX || inquiries.values().any(|it| it.greeted_on == greeted_on)
@@ -56,7 +60,7 @@ impl Core {
     }
 
     /// Handles a frame if its link belongs to an inquiry, and returns whether it did.
-    pub(super) fn take_proof(&mut self, link: LinkId, frame: &Decoded) -> bool {
+    pub(in crate::membership) fn take_proof(&mut self, link: LinkId, frame: &Decoded) -> bool {
         let Some(inquiry) = self.upkeep.admission.inquiries.get_mut(&link) else { return false };
         match (frame, inquiry.nonces, &self.settings.upkeep.secret) {
             (Decoded::Introduction(Introduction::Challenge(seed)), None, Some(secret)) => {
@@ -108,7 +112,7 @@ impl Core {
         ));
     }
 
-    pub(super) fn end_old_inquiries(&mut self) {
+    pub(in crate::membership) fn end_old_inquiries(&mut self) {
         let (admission, links) = (&mut self.upkeep.admission, &self.links);
         admission.proven.retain(|id, _| links.get(*id).is_some());
         let is_over =

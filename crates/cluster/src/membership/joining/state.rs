@@ -7,13 +7,13 @@ use larder_base::time::Millis;
 use sha2::{Digest, Sha256};
 
 use super::balance_plan::Cure;
-use super::event::LinkId;
-use super::node::NodeKey;
 use crate::bus::{Address, Message, Nonces, Token};
+use crate::membership::event::LinkId;
+use crate::membership::node::NodeKey;
 use crate::node_id::NodeId;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Upkeep {
+pub(in crate::membership) struct Upkeep {
     pub seeds: Seeds,
     pub admission: Admission,
     pub removals: Removals,
@@ -30,7 +30,7 @@ impl Upkeep {
 
 /// The search for other nodes among the seeds.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seeds {
+pub(in crate::membership) struct Seeds {
     /// Handshakes that this node began.
     pub calls: BTreeMap<LinkId, Call>,
     /// The challenges that this node sent as a seed. Each can be answered once.
@@ -61,7 +61,7 @@ impl Seeds {
 
 /// A handshake with one address of a seed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Call {
+pub(in crate::membership) struct Call {
     pub address: SocketAddr,
     /// Set once this node has sent its proof.
     pub nonces: Option<Nonces>,
@@ -69,7 +69,7 @@ pub(super) struct Call {
 
 /// The unknown nodes that have greeted this one under `cluster-require-secret`.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Admission {
+pub(in crate::membership) struct Admission {
     /// The proofs under way, by the link that this node has opened for each.
     pub inquiries: BTreeMap<LinkId, Inquiry>,
     /// The nodes that have proved the secret, by the link on which they greeted.
@@ -78,7 +78,7 @@ pub(super) struct Admission {
 
 /// The identity that an unknown node claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Applicant {
+pub(in crate::membership) struct Applicant {
     pub id: NodeId,
     pub host: Address,
     pub bus_port: u16,
@@ -86,7 +86,7 @@ pub(super) struct Applicant {
 
 /// A PING or MEET that waits for its sender's proof.
 #[derive(Clone, Debug)]
-pub(super) struct Inquiry {
+pub(in crate::membership) struct Inquiry {
     pub applicant: Applicant,
     pub greeting: Message,
     pub greeted_on: LinkId,
@@ -96,7 +96,7 @@ pub(super) struct Inquiry {
 
 /// What operators have removed and added again.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Removals {
+pub(in crate::membership) struct Removals {
     /// This node was reset, and has not been added to a cluster since.
     pub has_left: bool,
     /// Until when this node, which was added again, may still be banned by members.
@@ -115,7 +115,7 @@ pub(super) struct Removals {
 
 /// A new node that takes a missing replica's place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Replacement {
+pub(in crate::membership) struct Replacement {
     pub newcomer: NodeKey,
     /// The failed node that is forgotten afterwards.
     pub lost: Option<NodeKey>,
@@ -123,7 +123,7 @@ pub(super) struct Replacement {
 
 /// How far a replica is with its part in balancing.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Balance {
+pub(in crate::membership) struct Balance {
     /// The state of the cluster at the last review.
     pub fingerprint: Option<u64>,
     pub stage: BalanceStage,
@@ -135,7 +135,7 @@ pub(super) struct Balance {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) enum BalanceStage {
+pub(in crate::membership) enum BalanceStage {
     /// This replica has nothing to do until the cluster changes.
     #[default]
     Idle,

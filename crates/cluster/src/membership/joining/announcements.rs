@@ -1,15 +1,15 @@
 //! Connects the features that keep a cluster in shape to the clock and to heartbeats: `seeds`, `replacement`, `removal` and
 //! `balance`.
 
-use super::core::Core;
-use super::node::{Node, NodeKey};
 use crate::bus::{Extensions, UpkeepNotice};
+use crate::membership::core::Core;
+use crate::membership::node::{Node, NodeKey};
 
 /// The reviews that look at all nodes run once in so many ticks.
 const REVIEW_TICKS: u64 = 5;
 
 impl Core {
-    pub(super) fn tick_upkeep(&mut self) {
+    pub(in crate::membership) fn tick_upkeep(&mut self) {
         self.search_seeds();
         self.end_old_inquiries();
         if self.is_review_due() {
@@ -22,19 +22,23 @@ impl Core {
         }
     }
 
-    pub(super) const fn is_review_due(&self) -> bool {
+    pub(in crate::membership) const fn is_review_due(&self) -> bool {
         self.ticks.is_multiple_of(REVIEW_TICKS)
     }
 
     /// Adds this node's announcements to a heartbeat.
-    pub(super) fn announce_upkeep(&self, extensions: &mut Extensions) {
+    pub(in crate::membership) fn announce_upkeep(&self, extensions: &mut Extensions) {
         extensions.upkeep = Some(self.own_notice());
         let banned = extensions.forgotten.iter().map(|(id, _)| *id);
         extensions.removed = banned.filter(|id| self.is_removed(*id)).collect();
     }
 
     /// Takes a member's announcements out of its heartbeat.
-    pub(super) fn learn_upkeep(&mut self, key: NodeKey, extensions: &mut Extensions) {
+    pub(in crate::membership) fn learn_upkeep(
+        &mut self,
+        key: NodeKey,
+        extensions: &mut Extensions,
+    ) {
         for id in std::mem::take(&mut extensions.removed) {
             self.note_removed(id);
         }
@@ -47,7 +51,7 @@ impl Core {
     }
 
     /// What a node announces; `None` for Redis, Valkey and earlier versions of Larder.
-    pub(super) fn notice_of(&self, node: &Node) -> Option<UpkeepNotice> {
+    pub(in crate::membership) fn notice_of(&self, node: &Node) -> Option<UpkeepNotice> {
         if node.key == self.members.me.key { Some(self.own_notice()) } else { node.upkeep }
     }
 
@@ -65,7 +69,7 @@ impl Core {
     }
 
     /// Whether something is in progress here that an automatic change of roles would disturb.
-    pub(super) fn is_busy(&self) -> bool {
+    pub(in crate::membership) fn is_busy(&self) -> bool {
         self.data.operator_present
             || self.is_tied_to_roster()
             || self.ending

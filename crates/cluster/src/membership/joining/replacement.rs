@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use larder_base::sort::CompactSort;
 
-use super::action::LogLevel;
-use super::core::Core;
-use super::node::{Health, Node, NodeKey};
-use super::upkeep_state::Replacement;
+use super::state::Replacement;
 use crate::bus::{Kind, status};
+use crate::membership::action::LogLevel;
+use crate::membership::core::Core;
+use crate::membership::node::{Health, Node, NodeKey};
 
 /// A node that is recognised by neither name nor address replaces only one that failed before it joined, or within so many
 /// node timeouts after. A spare that has waited for weeks must not replace the next node that restarts.
@@ -29,7 +29,7 @@ enum Likeness {
 }
 
 impl Core {
-    pub(super) fn review_replacement(&mut self) {
+    pub(in crate::membership) fn review_replacement(&mut self) {
         if self.members.me.owns_slots() {
             self.pursue_replacement();
         } else {
@@ -200,7 +200,7 @@ impl Core {
     }
 
     /// The primary with slots of the shard that a node belongs or belonged to.
-    pub(super) fn shard_primary(&self, node: &Node) -> Option<&Node> {
+    pub(in crate::membership) fn shard_primary(&self, node: &Node) -> Option<&Node> {
         let voters = || self.members.all().filter(|other| other.owns_slots());
         let shard = node.about.shard_id;
         let followed = voters().find(|voter| node.primary() == Some(voter.key));

@@ -15,7 +15,7 @@ use crate::node_id::NodeId;
 
 /// A step, and the sentence of the finding that it works against.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Cure {
+pub(in crate::membership) struct Cure {
     /// The replica that acts.
     pub replica: NodeId,
     /// The primary that it moves to. With `None` it replaces its own primary.
@@ -24,10 +24,10 @@ pub(super) struct Cure {
 }
 
 /// For each replica that may leave its shard, the number of replicas that the shard must keep.
-pub(super) type Barriers = BTreeMap<NodeId, usize>;
+pub(in crate::membership) type Barriers = BTreeMap<NodeId, usize>;
 
 /// The next step, if any helps. Zones come before machines, and failovers before moves, which need a full sync.
-pub(super) fn next_cure(layout: &Layout, barriers: &Barriers) -> Option<Cure> {
+pub(in crate::membership) fn next_cure(layout: &Layout, barriers: &Barriers) -> Option<Cure> {
     let mut losses = layout.losses();
     losses.reverse();
     let shards = shards(layout);
@@ -60,7 +60,11 @@ pub(super) fn next_cure(layout: &Layout, barriers: &Barriers) -> Option<Cure> {
 }
 
 /// The replica that should move to a primary that has lost all of its own.
-pub(super) fn replica_for(layout: &Layout, barriers: &Barriers, orphan: NodeId) -> Option<NodeId> {
+pub(in crate::membership) fn replica_for(
+    layout: &Layout,
+    barriers: &Barriers,
+    orphan: NodeId,
+) -> Option<NodeId> {
     let shards = shards(layout);
     let target = shards.iter().find(|shard| shard.primary.id == orphan)?;
     best_spare(spares(&shards, barriers).iter(), target)

@@ -11,10 +11,10 @@
 use larder_base::time::Millis;
 use sha2::{Digest, Sha256};
 
-use super::action::LogLevel;
-use super::core::Core;
-use super::node::{Node, NodeKey};
 use crate::bus::{Address, Extensions, Gossip, Header, flags};
+use crate::membership::action::LogLevel;
+use crate::membership::core::Core;
+use crate::membership::node::{Node, NodeKey};
 use crate::node_id::NodeId;
 use crate::roster::flaws::{self, Flaw};
 
@@ -24,7 +24,7 @@ const REMOVED_MAX: usize = 1000;
 const BAN_MS_MIN: i64 = 60_000;
 
 impl Core {
-    pub(super) fn ban_ms(&self) -> i64 {
+    pub(in crate::membership) fn ban_ms(&self) -> i64 {
         i64::try_from(self.settings.forget_ms).unwrap_or(i64::MAX)
     }
 
@@ -33,12 +33,12 @@ impl Core {
         self.now.saturating_add(self.ban_ms().max(BAN_MS_MIN))
     }
 
-    pub(super) fn is_removed(&self, id: NodeId) -> bool {
+    pub(in crate::membership) fn is_removed(&self, id: NodeId) -> bool {
         self.settings.upkeep.secret.is_some() && self.upkeep.removals.removed.contains(&id)
     }
 
     /// An operator has removed this node, here or on another member.
-    pub(super) fn note_removed(&mut self, id: NodeId) {
+    pub(in crate::membership) fn note_removed(&mut self, id: NodeId) {
         let is_member = self.members.key_of(id).is_some();
         if self.settings.upkeep.secret.is_none() || is_member || self.is_removed(id) {
             return;
@@ -52,7 +52,7 @@ impl Core {
         self.save_unsynced();
     }
 
-    pub(super) fn note_forgotten_place(&mut self, key: NodeKey) {
+    pub(in crate::membership) fn note_forgotten_place(&mut self, key: NodeKey) {
         if let Some(node) = self.members.get(key).filter(|_| self.has_keepers()) {
             self.upkeep.removals.forgotten_places.insert(node.id, place_of(node));
         }
@@ -60,7 +60,7 @@ impl Core {
 
     /// Whether a stranger's MEET is ignored. A forgotten node that still knows others greets by itself, and so does an empty one
     /// with seeds. Any other node that knows none was reset, and a user has sent it.
-    pub(super) fn refuses_greeting(
+    pub(in crate::membership) fn refuses_greeting(
         &mut self,
         header: &Header,
         host: Address,
@@ -83,23 +83,23 @@ impl Core {
     }
 
     /// Whether the sender of a message has a roster of this cluster, and so has been a member.
-    pub(super) fn has_shared_roster(&self, header: &Header) -> bool {
+    pub(in crate::membership) fn has_shared_roster(&self, header: &Header) -> bool {
         let founding = self.keeping.agent.last_roster().map(|roster| roster.founding);
         founding == Some(header.roster.founding) && !flaws::has(Flaw::ReplacedNodeIsNotTold)
     }
 
     /// Whether an answer is to tell this stranger that it is removed.
-    pub(super) fn tells_of_removal(&self, stranger: NodeId) -> bool {
+    pub(in crate::membership) fn tells_of_removal(&self, stranger: NodeId) -> bool {
         self.is_removed(stranger) && !flaws::has(Flaw::ReplacedNodeIsNotTold)
     }
 
     /// Whether a member has said that an operator has removed this node.
-    pub(super) fn is_removed_here(&self) -> bool {
+    pub(in crate::membership) fn is_removed_here(&self) -> bool {
         self.upkeep.removals.reported_by.is_some_and(|key| self.members.get(key).is_some())
     }
 
     /// A member's answer says whether this node is removed. A node that was added again may still be on old lists.
-    pub(super) fn removal_reported(&mut self, by: NodeKey, about: &Extensions) {
+    pub(in crate::membership) fn removal_reported(&mut self, by: NodeKey, about: &Extensions) {
         if about.removed.contains(&self.my_id()) && !self.is_returning() {
             self.upkeep.removals.reported_by = Some(by);
         } else {
@@ -126,7 +126,7 @@ impl Core {
     }
 
     /// Whether gossip describes a removed node that has failed. Its sender has missed the removal, so the ban is spread again.
-    pub(super) fn bans_again(&mut self, entry: &Gossip) -> bool {
+    pub(in crate::membership) fn bans_again(&mut self, entry: &Gossip) -> bool {
         let is_stale = entry.flags & (flags::FAIL | flags::PFAIL) != 0 && self.is_removed(entry.id);
         if is_stale {
             self.forgotten.insert(entry.id, self.now.saturating_add(self.ban_ms()));
@@ -135,7 +135,7 @@ impl Core {
     }
 
     /// An operator adds a node, which may have been removed before.
-    pub(super) fn lift_ban(&mut self, id: NodeId) {
+    pub(in crate::membership) fn lift_ban(&mut self, id: NodeId) {
         let was_banned = self.is_forgotten(id);
         self.forgotten.remove(&id);
         if was_banned && self.settings.upkeep.secret.is_some() {
@@ -144,19 +144,19 @@ impl Core {
         }
     }
 
-    pub(super) fn is_readmitted(&self, id: NodeId) -> bool {
+    pub(in crate::membership) fn is_readmitted(&self, id: NodeId) -> bool {
         self.upkeep.removals.readmitted.contains_key(&id)
     }
 
     /// CLUSTER RESET.
-    pub(super) fn leave_cluster(&mut self) {
+    pub(in crate::membership) fn leave_cluster(&mut self) {
         self.upkeep.removals = Default::default();
         self.upkeep.removals.has_left = true;
         self.topology_changed();
     }
 
     /// This node has completed a handshake, so it is part of a cluster.
-    pub(super) fn enter_cluster(&mut self) {
+    pub(in crate::membership) fn enter_cluster(&mut self) {
         if std::mem::take(&mut self.upkeep.removals.has_left) {
             self.upkeep.removals.returning_until = Some(self.end_of_bans());
             self.topology_changed();
@@ -164,12 +164,12 @@ impl Core {
     }
 
     /// Whether this node greets each member that it learns of as a new node does: with a MEET without gossip.
-    pub(super) fn is_returning(&self) -> bool {
+    pub(in crate::membership) fn is_returning(&self) -> bool {
         self.settings.upkeep.secret.is_some()
             && self.upkeep.removals.returning_until.is_some_and(|until| self.now < until)
     }
 
-    pub(super) fn review_removals(&mut self) {
+    pub(in crate::membership) fn review_removals(&mut self) {
         self.leave_if_empty();
         let (removals, members, now) = (&mut self.upkeep.removals, &self.members, self.now);
         removals.readmitted.retain(|_, until| *until > now);

@@ -13,12 +13,12 @@ use std::net::{IpAddr, SocketAddr};
 
 use larder_base::Slot;
 
-use super::action::{Action, Frame, Lane, LogLevel};
-use super::core::Core;
-use super::event::LinkId;
-use super::node::{Node, NodeKey};
-use super::upkeep_state::Call;
+use super::state::Call;
 use crate::bus::{Address, Decoded, Gossip, Identity, Introduction, Nonces, Token, status};
+use crate::membership::action::{Action, Frame, Lane, LogLevel};
+use crate::membership::core::Core;
+use crate::membership::event::LinkId;
+use crate::membership::node::{Node, NodeKey};
 
 /// The time between the first searches, and how many of them there are.
 const SEARCH_MS: i64 = 1000;
@@ -26,9 +26,9 @@ const QUICK_SEARCHES: u32 = 60;
 /// The time between later searches. A member that stays away for long calls the seeds itself when it returns.
 const LATE_SEARCH_MS: i64 = 5000;
 /// Most handshakes that this node has begun at one time.
-pub(super) const CALLS_MAX: usize = 64;
+pub(in crate::membership) const CALLS_MAX: usize = 64;
 /// A handshake is given up after this time.
-pub(super) const CALL_MS: i64 = 5000;
+pub(in crate::membership) const CALL_MS: i64 = 5000;
 /// The time between two warnings, because failed handshakes are repeated.
 const WARN_MS: i64 = 60_000;
 /// The searches after which a new node takes it that no cluster exists: if all handshakes have ended, and in any case.
@@ -38,12 +38,12 @@ const SEARCHES_MAX: u32 = 7;
 const INVITATION_MS: i64 = 2000;
 
 impl Core {
-    pub(super) fn has_seeds(&self) -> bool {
+    pub(in crate::membership) fn has_seeds(&self) -> bool {
         !self.settings.upkeep.seeds.is_empty() && self.settings.upkeep.secret.is_some()
     }
 
     /// Whether this node accepts an invitation into a shard.
-    pub(super) fn seeks_shard(&self) -> bool {
+    pub(in crate::membership) fn seeks_shard(&self) -> bool {
         self.is_unattached() && !self.settings.upkeep.is_witness
     }
 
@@ -91,13 +91,13 @@ impl Core {
     }
 
     /// Whether a member has answered on the present link, and has not fallen silent since.
-    pub(super) fn is_reached(&self, node: &Node) -> bool {
+    pub(in crate::membership) fn is_reached(&self, node: &Node) -> bool {
         let link = node.outbound.and_then(|id| self.links.get(id));
         link.is_some_and(|link| link.answers > 0) && self.is_in_contact(node)
     }
 
     /// Has the seeds looked up if that is due.
-    pub(super) fn search_seeds(&mut self) {
+    pub(in crate::membership) fn search_seeds(&mut self) {
         self.end_old_handshakes();
         let seeds = &self.upkeep.seeds;
         let pause = if seeds.searches < QUICK_SEARCHES { SEARCH_MS } else { LATE_SEARCH_MS };
@@ -152,7 +152,7 @@ impl Core {
     }
 
     /// The lookup of a seed's name has finished.
-    pub(super) fn seed_resolved(&mut self, host: &str, addresses: &[IpAddr]) {
+    pub(in crate::membership) fn seed_resolved(&mut self, host: &str, addresses: &[IpAddr]) {
         let seeds = self.settings.upkeep.seeds.iter().filter(|seed| seed.host == host);
         for bus_port in seeds.map(|seed| seed.bus_port).collect::<Vec<_>>() {
             self.call_all(addresses, bus_port);
@@ -180,14 +180,18 @@ impl Core {
         }
     }
 
-    pub(super) fn send_introduction(&mut self, link: LinkId, message: Introduction) {
+    pub(in crate::membership) fn send_introduction(&mut self, link: LinkId, message: Introduction) {
         let frame = Frame { bytes: message.encode().into(), lane: Lane::Control };
         self.push(Action::Send { link, frame });
     }
 
     /// Handles a frame if it belongs to a handshake, and returns whether it did. A link to a seed accepts no other frame, so a
     /// stranger at a seed's address cannot send a MEET on it.
-    pub(super) fn take_introduction(&mut self, link: LinkId, frame: &Decoded) -> bool {
+    pub(in crate::membership) fn take_introduction(
+        &mut self,
+        link: LinkId,
+        frame: &Decoded,
+    ) -> bool {
         match (frame, self.upkeep.seeds.calls.get(&link).copied()) {
             (Decoded::Introduction(message), Some(call)) => self.seed_answered(link, call, message),
             (Decoded::Introduction(message), None) => self.caller_asked(link, message),
@@ -263,7 +267,7 @@ impl Core {
         }
     }
 
-    pub(super) fn warn_of_secret(&mut self, subject: &str) {
+    pub(in crate::membership) fn warn_of_secret(&mut self, subject: &str) {
         if self.upkeep.seeds.warned.is_none_or(|at| self.since(at) >= WARN_MS) {
             self.upkeep.seeds.warned = Some(self.now);
             let line = format!(
@@ -294,7 +298,7 @@ impl Core {
 
     /// Takes the address of a missed member from one that reaches it. Members that are no seeds are thus found long before
     /// they are suspected.
-    pub(super) fn follow_gossiped_address(&mut self, key: NodeKey, entry: &Gossip) {
+    pub(in crate::membership) fn follow_gossiped_address(&mut self, key: NodeKey, entry: &Gossip) {
         let is_current = entry.ping_sent_secs == 0 && entry.pong_received_secs != 0;
         if self.has_seeds()
             && is_current

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use super::action::LogLevel;
 use super::balance_plan;
-use super::core::Core;
-use super::node::{Node, NodeKey};
+use crate::membership::action::LogLevel;
+use crate::membership::core::Core;
+use crate::membership::node::{Node, NodeKey};
 use crate::routing::ClusterState;
 
 /// A primary must have been without a replica for so long, since its own ones may only be changing over.
@@ -27,7 +27,7 @@ impl Core {
     }
 
     /// Notes since when primaries are without replicas, and moves there if this is the replica that can best be spared.
-    pub(super) fn consider_migration(&mut self) {
+    pub(in crate::membership) fn consider_migration(&mut self) {
         let Some(primary) = self.members.me.primary() else { return self.orphans.clear() };
         let orphans = self.members.orphans().iter().filter(|key| **key != primary);
         if !orphans.clone().eq(self.orphans.keys()) {

@@ -8,14 +8,14 @@ use std::hash::{Hash, Hasher};
 use larder_base::time::Millis;
 use rustc_hash::FxHasher;
 
-use super::action::LogLevel;
 use super::balance_plan::{self, Barriers, Cure};
-use super::core::Core;
-use super::event::FailoverKind;
-use super::node::{Health, Node};
-use super::upkeep_state::{Balance, BalanceStage};
+use super::state::{Balance, BalanceStage};
 use crate::bus::Kind;
 use crate::layout::{self, Address, Layout, Role};
+use crate::membership::action::LogLevel;
+use crate::membership::core::Core;
+use crate::membership::event::FailoverKind;
+use crate::membership::node::{Health, Node};
 
 /// A step that has to wait is tried again after this time, and after this time for each node of the cluster.
 const RETRY_MS: i64 = 1000;
@@ -24,7 +24,7 @@ const RETRY_MS_PER_NODE: i64 = 30;
 const DOUBLINGS_MAX: u32 = 8;
 
 impl Core {
-    pub(super) fn review_balance(&mut self) {
+    pub(in crate::membership) fn review_balance(&mut self) {
         if !self.members.me.is_replica() || !self.settings.upkeep.balance {
             self.upkeep.balance = Balance::default();
             return;
@@ -70,7 +70,7 @@ impl Core {
     }
 
     /// The cluster as the tools describe it.
-    pub(super) fn layout(&self) -> Layout {
+    pub(in crate::membership) fn layout(&self) -> Layout {
         let describe = |node: &Node| {
             let role = match node.is_primary() {
                 true => Role::Primary,
@@ -94,7 +94,7 @@ impl Core {
         Layout::new(self.members.all().filter_map(describe).collect())
     }
 
-    pub(super) fn barriers(&self) -> Barriers {
+    pub(in crate::membership) fn barriers(&self) -> Barriers {
         let barrier = |node: &Node| Some((node.id, self.notice_of(node)?.barrier?.into()));
         self.members.all().filter_map(barrier).collect()
     }
