@@ -114,7 +114,7 @@ pub struct RosterStatus {
     pub is_member: bool,
 }
 
-/// What `revival` remembers.
+/// What `shard_restart` remembers.
 #[derive(Clone, Debug)]
 pub(super) struct Revival {
     /// When this process started.

@@ -5,8 +5,8 @@
 //! its replicas wait a whole node timeout for it, and longer if it is loading by then.
 
 use super::core::Core;
-use super::following::Lag;
 use super::node::Node;
+use super::restart::sync_check::Lag;
 use crate::bus::Kind;
 use crate::replication::LAG_MS_MAX;
 

@@ -6,10 +6,10 @@
 //! stayed away. A replica stands for election if a majority vouches for it. Keepers with full disks cannot
 //! update their lists, so the replica must also know by itself that its files had not fallen behind.
 
-use super::core::Core;
-use super::lag::LOAD_SIGN_MS_MIN;
-use super::node::{Health, Node, NodeKey};
 use crate::bus::status;
+use crate::membership::core::Core;
+use crate::membership::lag::LOAD_SIGN_MS_MIN;
+use crate::membership::node::{Health, Node, NodeKey};
 use crate::node_id::NodeId;
 use crate::roster::{Message, Mode};
 
@@ -17,7 +17,7 @@ use crate::roster::{Message, Mode};
 const REVIEW_TICKS: u64 = 3;
 
 impl Core {
-    pub(super) fn tick_revival(&mut self) {
+    pub(in crate::membership) fn tick_revival(&mut self) {
         // In a small cluster, any node may become a keeper while a shard is down.
         if self.members.me.keeper != Some(true) && !self.is_small()
             || self.keeping.agent.roster().is_none_or(|it| it.mode == Mode::NoLoss)
@@ -88,7 +88,7 @@ impl Core {
     }
 
     /// A keeper says that this replica was in sync when the primary of that term stopped.
-    pub(super) fn vouched_for(&mut self, keeper: NodeId, term: u64) {
+    pub(in crate::membership) fn vouched_for(&mut self, keeper: NodeId, term: u64) {
         let (now, valid) = (self.now, self.timeout().max(1000));
         if self.keeping.agent.entry().is_none_or(|entry| entry.term != term) {
             return;
@@ -114,7 +114,7 @@ impl Core {
 
     /// Whether this replica may lead although it has not been in sync lately. After a restart it must have an AOF of the shard's
     /// history, because a snapshot may be of any age.
-    pub(super) fn may_revive_shard(&self) -> bool {
+    pub(in crate::membership) fn may_revive_shard(&self) -> bool {
         let Some(roster) = self.keeping.agent.roster() else { return false };
         let vouches = |keeper: &&NodeId| {
             self.revival.vouchers.get(keeper).is_some_and(|until| self.now < *until)

@@ -9,12 +9,12 @@
 
 use larder_base::time::Millis;
 
-use super::action::Action;
-use super::core::{Core, Start};
-use super::keeping::Loading;
-use super::node::{Node, NodeKey};
-use super::settings::Settings;
 use crate::bus::{Header, status};
+use crate::membership::action::Action;
+use crate::membership::core::{Core, Start};
+use crate::membership::keeping::Loading;
+use crate::membership::node::{Node, NodeKey};
+use crate::membership::settings::Settings;
 use crate::nodes_conf::NodesConf;
 use crate::roster::flaws::{self, Flaw};
 
@@ -37,12 +37,12 @@ impl Core {
         self.loading.is_some_and(|it| it.has_stopped)
     }
 
-    pub(super) const fn is_loading(&self) -> bool {
+    pub(in crate::membership) const fn is_loading(&self) -> bool {
         self.loading.is_some()
     }
 
     /// Ends an event of a loading node. If it must stop, it does so as if it had crashed before that event.
-    pub(super) fn restrict_actions(&mut self) {
+    pub(in crate::membership) fn restrict_actions(&mut self) {
         let Some(Loading { primary_version, has_stopped }) = self.loading else { return };
         let has_stopped = has_stopped || !self.members.me.is_replica() || !self.has_keepers();
         // A primary that has restarted may have less than this node.
@@ -66,7 +66,7 @@ impl Core {
     }
 
     /// A member has begun or ended its load.
-    pub(super) fn loading_changed(&mut self, key: NodeKey) {
+    pub(in crate::membership) fn loading_changed(&mut self, key: NodeKey) {
         let shard = self.members.me.about.shard_id;
         let Some(node) = self.members.get_mut(key) else { return };
         let is_new_copy = !node.is_loading() && node.about.shard_id == shard;
@@ -79,7 +79,7 @@ impl Core {
     }
 
     /// Whether a ping gets no answer, because that would let a restarted primary serve without having seen this node's copy.
-    pub(super) fn withholds_answer(&self, header: &Header) -> bool {
+    pub(in crate::membership) fn withholds_answer(&self, header: &Header) -> bool {
         self.is_loading()
             && !header.is_loading()
             && header.status & status::RECOVERING != 0
@@ -88,7 +88,7 @@ impl Core {
 
     /// Whether a candidate for this loading node's own shard may lack writes that are in its files. Those end before the first
     /// version that it has heard from its primary. In no-loss mode, every member has all acknowledged writes.
-    pub(super) fn may_have_more_than(&self, sender: NodeKey) -> bool {
+    pub(in crate::membership) fn may_have_more_than(&self, sender: NodeKey) -> bool {
         let (Some(loading), Some(node)) = (self.loading, self.members.get(sender)) else {
             return false;
         };
@@ -101,19 +101,19 @@ impl Core {
     }
 
     /// Whether this loading node has seen no write of its primary.
-    pub(super) fn has_missed_nothing(&self, primary: &Node) -> bool {
+    pub(in crate::membership) fn has_missed_nothing(&self, primary: &Node) -> bool {
         let first = self.loading.and_then(|it| it.primary_version);
         first.is_some() && first == self.version_of(primary)
     }
 
     /// Whether another member of this shard is loading a copy.
-    pub(super) fn has_loading_copy(&self) -> bool {
+    pub(in crate::membership) fn has_loading_copy(&self) -> bool {
         let shard = self.members.me.about.shard_id;
         self.members.others().any(|it| it.is_loading() && it.is_ok() && it.about.shard_id == shard)
     }
 
     /// Whether all members know what a loading node is. Those that have not said so lately count as they did before.
-    pub(super) fn may_vote_while_loading(&self) -> bool {
+    pub(in crate::membership) fn may_vote_while_loading(&self) -> bool {
         let mut members = self.members.others().filter(|node| !node.handshake);
         self.has_keepers()
             && members.all(|node| node.knows_loading().unwrap_or(self.keeping.knew_loading))

@@ -2,12 +2,12 @@
 //! clients nor replicas until its replicas have reported their offsets. If one of them is ahead, the primary resigns: it reports its
 //! own failure, and that replica is elected.
 
-use super::action::LogLevel;
-use super::core::Core;
-use super::event::DataReport;
-use super::node::Node;
-use super::state::{Recovery, RecoveryStage};
 use crate::bus::{Body, status};
+use crate::membership::action::LogLevel;
+use crate::membership::core::Core;
+use crate::membership::event::DataReport;
+use crate::membership::node::Node;
+use crate::membership::state::{Recovery, RecoveryStage};
 use crate::replication::{Era, Fork, Offset, Position, PrimaryDescription, ReplicationId, Version};
 use crate::roster::Mode;
 use crate::routing::DownReason;
@@ -28,7 +28,7 @@ pub enum NotReady {
 
 impl Core {
     /// At the start: a primary with slots begins to check.
-    pub(super) fn begin_recovery(&mut self) {
+    pub(in crate::membership) fn begin_recovery(&mut self) {
         let me = &self.members.me;
         if !me.owns_slots() || self.is_guarded() {
             return;
@@ -45,7 +45,7 @@ impl Core {
     }
 
     /// Begins to compare this primary's copy with the others.
-    pub(super) fn check_copy(&mut self, offset: u64, version: Option<Version>) {
+    pub(in crate::membership) fn check_copy(&mut self, offset: u64, version: Option<Version>) {
         self.output.named_for = None;
         self.availability.recovery = Some(Recovery {
             offset,
@@ -65,17 +65,17 @@ impl Core {
     }
 
     /// The offset that a recovering primary reports. Its present one is higher if keys have expired since the start.
-    pub(super) fn recovery_offset(&self) -> Option<u64> {
+    pub(in crate::membership) fn recovery_offset(&self) -> Option<u64> {
         Some(self.unfinished_recovery()?.offset)
     }
 
-    pub(super) fn unfinished_recovery(&self) -> Option<Recovery> {
+    pub(in crate::membership) fn unfinished_recovery(&self) -> Option<Recovery> {
         self.availability.recovery.filter(|recovery| recovery.stage != RecoveryStage::Done)
     }
 
     /// Whether this primary is about to write under an ID that it has loaded or drawn at its start. In no-loss mode, nodes.conf
     /// must name every ID before the AOF does, and members need no order.
-    pub(super) fn must_name_history(&self) -> bool {
+    pub(in crate::membership) fn must_name_history(&self) -> bool {
         let me = &self.members.me;
         me.is_primary()
             && self.output.named_for != me.about.shard_id
@@ -84,7 +84,7 @@ impl Core {
     }
 
     /// The ID for a new history of this primary. It gets a later era only once this node knows that it has the best copy.
-    pub(super) fn next_history(&mut self) -> Option<ReplicationId> {
+    pub(in crate::membership) fn next_history(&mut self) -> Option<ReplicationId> {
         let me = &self.members.me;
         let shard = me.about.shard_id?;
         if self.is_recovering() {
@@ -98,14 +98,14 @@ impl Core {
     }
 
     /// Whether this primary asks to be replaced.
-    pub(super) fn is_resigning(&self) -> bool {
+    pub(in crate::membership) fn is_resigning(&self) -> bool {
         let stage = self.availability.recovery.map(|recovery| recovery.stage);
         matches!(stage, Some(RecoveryStage::Resigning { reported: Some(_), .. }))
             || self.handover.is_some_and(|handover| handover.resigned)
     }
 
     /// Whether the data here is known to be worthless, so that not even `cluster-allow-reads-when-down` serves it.
-    pub(super) fn has_lost_data(&self) -> bool {
+    pub(in crate::membership) fn has_lost_data(&self) -> bool {
         self.availability.recovery.is_some_and(|recovery| match recovery.stage {
             RecoveryStage::Checking => recovery.empty,
             RecoveryStage::Resigning { .. } => true,
@@ -136,7 +136,7 @@ impl Core {
 
     /// A primary that changes its replication ID while it runs, for example when the backlog is freed, has lost nothing. Its
     /// replicas no longer recognise the ID, and must not conclude that they are ahead.
-    pub(super) fn history_reported(&mut self, before: &DataReport) {
+    pub(in crate::membership) fn history_reported(&mut self, before: &DataReport) {
         let is_continued = self.data.ancestors.first().is_some_and(|it| it.offset.0 > 0);
         if self.data.history != before.history
             && !is_continued
@@ -161,7 +161,7 @@ impl Core {
     }
 
     /// Goes on with the recovery after any event.
-    pub(super) fn review_recovery(&mut self) {
+    pub(in crate::membership) fn review_recovery(&mut self) {
         if !self.members.me.owns_slots() {
             self.availability.recovery = None;
         }
@@ -186,7 +186,7 @@ impl Core {
     }
 
     /// Whether a replica that came too late for the check, and reports that it is ahead, can take over without the loss of a write.
-    pub(super) fn yields_to(&self, replica: &Node) -> bool {
+    pub(in crate::membership) fn yields_to(&self, replica: &Node) -> bool {
         self.availability.recovery.is_some_and(|recovery| {
             recovery.stage == RecoveryStage::Done
                 && !self.data.written
@@ -195,7 +195,7 @@ impl Core {
     }
 
     /// Stops serving. The failure is reported by a later tick, whose data report shows whether a write slipped in before.
-    pub(super) fn resign(&mut self) {
+    pub(in crate::membership) fn resign(&mut self) {
         let line = "This primary has restarted with less data than a replica has. That replica is to take over.";
         self.log(LogLevel::Warning, line.to_owned());
         self.enter_stage(RecoveryStage::Resigning { since: self.now, reported: None });
@@ -208,7 +208,7 @@ impl Core {
     }
 
     /// Repeats the report of this node's own failure until a replica has taken over.
-    pub(super) fn tick_recovery(&mut self) {
+    pub(in crate::membership) fn tick_recovery(&mut self) {
         let Some(mut recovery) = self.availability.recovery else { return };
         let RecoveryStage::Resigning { since, reported } = &mut recovery.stage else { return };
         if self.is_in_minority() {

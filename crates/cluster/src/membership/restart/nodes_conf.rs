@@ -5,19 +5,19 @@
 use larder_base::Slot;
 use larder_base::time::Millis;
 
-use super::action::LogLevel;
-use super::core::Core;
-use super::node::{Health, Node, NodeKey, NodeRole};
-use super::query::Asker;
-use super::slots::import_state::{Import, Stage};
 use crate::bus::{Address, Extensions, flags};
+use crate::membership::action::LogLevel;
+use crate::membership::core::Core;
+use crate::membership::node::{Health, Node, NodeKey, NodeRole};
+use crate::membership::query::Asker;
+use crate::membership::slots::import_state::{Import, Stage};
 use crate::node_id::NodeId;
 use crate::nodes_conf::{ExtraFields, NodeLine, NodesConf};
 use crate::slot_import::{IMPORTS_MAX, SlotImport};
 
 impl Core {
     /// What is to be remembered.
-    pub(super) fn nodes_conf(&self) -> NodesConf {
+    pub(in crate::membership) fn nodes_conf(&self) -> NodesConf {
         let nodes = self.members.by_id().filter(|node| !node.handshake);
         let nodes = nodes.map(|node| self.node_line(node, None)).collect();
         NodesConf { nodes, ..self.variables() }
@@ -30,7 +30,7 @@ impl Core {
     }
 
     /// What is to be remembered besides the nodes.
-    pub(super) fn variables(&self) -> NodesConf {
+    pub(in crate::membership) fn variables(&self) -> NodesConf {
         let complete = self.imports.iter().filter(|import| import.stage.is_complete());
         NodesConf {
             nodes: Vec::new(),
@@ -54,7 +54,7 @@ impl Core {
     }
 
     /// One node's line. A client is shown what is for it, nodes.conf what nodes use among themselves.
-    pub(super) fn node_line(&self, node: &Node, asker: Option<Asker>) -> NodeLine {
+    pub(in crate::membership) fn node_line(&self, node: &Node, asker: Option<Asker>) -> NodeLine {
         let is_me = node.key == self.members.me.key;
         let primary = node.primary().and_then(|key| self.members.get(key));
         let open = |slots: &std::collections::BTreeMap<Slot, NodeKey>| {
@@ -102,7 +102,7 @@ impl Core {
     }
 
     /// Takes over what an earlier process remembered.
-    pub(super) fn restore(&mut self, conf: NodesConf) {
+    pub(in crate::membership) fn restore(&mut self, conf: NodesConf) {
         for name in &conf.skipped {
             let line = format!("Skipping unknown cluster config variable '{name}'");
             self.log(LogLevel::Warning, line);
@@ -204,7 +204,7 @@ impl Core {
 
     /// Keys that were loaded for slots of nobody make this node their owner. Keys for another node's slots mark these as being
     /// imported, so that a user can see and move them.
-    pub(super) fn claim_slots_of_own_keys(&mut self) {
+    pub(in crate::membership) fn claim_slots_of_own_keys(&mut self) {
         if self.members.me.is_replica() || self.has_keepers() {
             return;
         }

@@ -6,11 +6,11 @@
 
 use larder_base::time::Millis;
 
-use super::action::LogLevel;
-use super::core::Core;
-use super::event::{DataReport, LinkId};
-use super::node::{Node, NodeKey};
 use crate::bus::{Header, Kind, status};
+use crate::membership::action::LogLevel;
+use crate::membership::core::Core;
+use crate::membership::event::{DataReport, LinkId};
+use crate::membership::node::{Node, NodeKey};
 use crate::node_id::NodeId;
 use crate::replication::{PrimaryDescription, RecentOffsets, ReplicationId, Source};
 use crate::roster::flaws::{self, Flaw};
@@ -54,7 +54,7 @@ enum Comparison {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Following {
+pub(in crate::membership) struct Following {
     /// The replication ID under which this replica was last in sync with its present primary. It is saved in nodes.conf.
     pub history: Option<ReplicationId>,
     /// When the replication stream last brought something.
@@ -80,7 +80,7 @@ pub(super) struct Following {
 
 /// What the module `lag` remembers.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Lag {
+pub(in crate::membership) struct Lag {
     /// The offsets in the primary's heartbeats.
     pub announced: RecentOffsets,
     pub is_too_long: bool,
@@ -94,7 +94,7 @@ pub(super) struct Lag {
 
 impl Core {
     /// This node has a new primary, or none. `common` is the offset up to which both are known to have the same data.
-    pub(super) fn begin_following(&mut self, common: Option<u64>) {
+    pub(in crate::membership) fn begin_following(&mut self, common: Option<u64>) {
         self.following = Following {
             history: Some(ReplicationId::NONE),
             last_in_sync: self.following.last_in_sync,
@@ -107,7 +107,7 @@ impl Core {
 
     /// At the start of a replica: the loaded offset counts only if the file is from the history that nodes.conf names. An older
     /// file may be from another shard, or from a time when this node was a primary and took writes that nobody else has.
-    pub(super) fn resume_following(&mut self) {
+    pub(in crate::membership) fn resume_following(&mut self) {
         let Some(primary) = self.followed_node() else { return };
         let keys = &self.data.slots_with_keys;
         let is_foreign = !keys.is_empty() && !keys.intersects(&primary.slots);
@@ -121,7 +121,7 @@ impl Core {
     }
 
     /// CLUSTER REPLICATE names the present primary: the operator gives up the data that this replica was keeping.
-    pub(super) fn give_up_kept_data(&mut self) {
+    pub(in crate::membership) fn give_up_kept_data(&mut self) {
         if matches!(self.following.comparison, Comparison::Behind | Comparison::Diverged) {
             self.begin_following(Some(0));
             self.save_epochs();
@@ -129,12 +129,12 @@ impl Core {
     }
 
     /// The primary of this replica.
-    pub(super) fn followed_node(&self) -> Option<&Node> {
+    pub(in crate::membership) fn followed_node(&self) -> Option<&Node> {
         self.members.get(self.members.me.primary()?)
     }
 
     /// How far this node is in the history of its shard, as elections count it.
-    pub(super) fn shard_offset(&self) -> u64 {
+    pub(in crate::membership) fn shard_offset(&self) -> u64 {
         if !self.members.me.is_replica() {
             return self.recovery_offset().unwrap_or(self.data.offset);
         }
@@ -142,12 +142,12 @@ impl Core {
     }
 
     /// Whether this process has been in sync with its present primary.
-    pub(super) const fn has_synced(&self) -> bool {
+    pub(in crate::membership) const fn has_synced(&self) -> bool {
         self.following.offset_max.is_none()
     }
 
     /// Whether this replica's data is known to be a state of its shard.
-    pub(super) fn has_comparable_data(&self) -> bool {
+    pub(in crate::membership) fn has_comparable_data(&self) -> bool {
         self.shard_offset() > SOME_DATA
     }
 
@@ -246,7 +246,7 @@ impl Core {
     }
 
     /// Whether this replica has more data than its restarted primary, which is to be replaced although it answers.
-    pub(super) fn outranks_primary(&self) -> bool {
+    pub(in crate::membership) fn outranks_primary(&self) -> bool {
         let Some(primary) = self.followed_node() else { return false };
         // Other kinds of primaries do not resign. The replica decides, unless its data is old and the primary has some.
         let is_empty = matches!(self.following.source, Some(Source::Other { keys: Some(0), .. }));
@@ -258,7 +258,7 @@ impl Core {
             && self.compare_copies(primary, &self.members.me).is_lt()
     }
 
-    pub(super) fn is_ahead_of_primary(&self) -> bool {
+    pub(in crate::membership) fn is_ahead_of_primary(&self) -> bool {
         self.following.comparison == Comparison::Behind
     }
 
@@ -271,7 +271,7 @@ impl Core {
     }
 
     /// The replication link has reached a server.
-    pub(super) fn source_reached(&mut self, source: Source) {
+    pub(in crate::membership) fn source_reached(&mut self, source: Source) {
         // A description proves something about one connection only.
         if let Some(Source::Described(_)) = self.following.source.replace(source)
             && self.following.comparison == Comparison::Complete
@@ -322,7 +322,7 @@ impl Core {
         }
     }
 
-    pub(super) fn replication_reported(&mut self, before: &DataReport) {
+    pub(in crate::membership) fn replication_reported(&mut self, before: &DataReport) {
         let Some(primary) = self.members.me.primary() else { return };
         let is_up = self.data.primary_link_up;
         // Bytes of a handshake say nothing about the age of the data.
@@ -345,7 +345,7 @@ impl Core {
     }
 
     /// The replication link or the bus link to the primary broke.
-    pub(super) fn doubt_primary(&mut self, key: NodeKey) {
+    pub(in crate::membership) fn doubt_primary(&mut self, key: NodeKey) {
         if self.members.me.primary() != Some(key) {
             return;
         }
@@ -360,7 +360,12 @@ impl Core {
     }
 
     /// The primary answered a ping.
-    pub(super) fn primary_answered(&mut self, id: LinkId, key: NodeKey, header: &Header) {
+    pub(in crate::membership) fn primary_answered(
+        &mut self,
+        id: LinkId,
+        key: NodeKey,
+        header: &Header,
+    ) {
         let answers = self.links.get(id).map_or(0, |link| link.answers);
         let stale =
             matches!(self.following.doubt, Some((link, pings)) if link == id && answers <= pings);
