@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_crate_is_covered_by_the_steps_of_all_that_builds_on_it() {
-        let path = "crates/cluster/src/membership/election.rs";
+        let path = "crates/cluster/src/membership/election/voting.rs";
         for step in ["tests", "more-tests", "simulator", "restarts", "operate", "applications"] {
             assert!(covering(&CI, path).contains(&step), "{step}");
         }

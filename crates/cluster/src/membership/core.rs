@@ -6,13 +6,13 @@ use larder_base::time::Millis;
 use larder_base::{Rng, Slot};
 
 use super::action::{Action, CommandError, LogLevel};
-use super::election::{Abstention, Election};
+use super::election::manual_failover::{Handover, ManualFailover};
+use super::election::voting::{Abstention, Election};
 use super::event::{Command, DataReport, Event, LinkId};
 use super::faults::Faults;
 use super::joining::state::Upkeep;
 use super::keeping::{Keeping, Loading, Revival};
 use super::links::Links;
-use super::manual_failover::{Handover, ManualFailover};
 use super::members::Members;
 use super::node::NodeKey;
 use super::output::Output;

@@ -24,30 +24,23 @@
 
 mod action;
 mod authority;
-mod candidacy;
 mod commands;
 mod core;
 mod crash;
-mod disk;
 mod election;
 mod event;
 mod failure;
 mod faults;
-mod fitness;
 mod gossip;
 mod grants;
-mod handover;
 mod heartbeat;
 mod held_settings;
 mod invariants;
 mod joining;
 mod keepers;
 mod keeping;
-mod lag;
 mod lease;
 mod links;
-mod log_phrases;
-mod manual_failover;
 mod members;
 mod node;
 mod output;
@@ -69,10 +62,10 @@ mod unsaved;
 
 pub use action::{Action, CommandError, Frame, Lane, Lasting, LogLevel};
 pub use core::{Core, Start};
+pub use election::shutdown_handover::SwitchRefusal;
 pub use event::{
     Command, DataReport, Event, FailoverKind, Fault, LinkId, ShutdownStep, SlotChange,
 };
-pub use handover::SwitchRefusal;
 pub use held_settings::SettingsPeer;
 pub use keeping::RosterStatus;
 pub use query::{Asker, Query, Value};

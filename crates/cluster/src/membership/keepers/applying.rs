@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::SlotSet;
 use crate::membership::action::LogLevel;
 use crate::membership::core::Core;
-use crate::membership::log_phrases::ELECTION_WON;
+use crate::membership::election::log_phrases::ELECTION_WON;
 use crate::membership::node::{Node, NodeKey, NodeRole};
 use crate::node_id::NodeId;
 use crate::roster::flaws::{self, Flaw};

@@ -8,7 +8,7 @@
 
 use crate::bus::status;
 use crate::membership::core::Core;
-use crate::membership::lag::LOAD_SIGN_MS_MIN;
+use crate::membership::election::lag::LOAD_SIGN_MS_MIN;
 use crate::membership::node::{Health, Node, NodeKey};
 use crate::node_id::NodeId;
 use crate::roster::{Message, Mode};

@@ -6,11 +6,11 @@
 
 use larder_base::time::Millis;
 
-use super::action::{Action, CommandError, LogLevel};
-use super::core::Core;
-use super::event::FailoverKind;
-use super::node::NodeKey;
 use crate::bus::{Body, Kind};
+use crate::membership::action::{Action, CommandError, LogLevel};
+use crate::membership::core::Core;
+use crate::membership::event::FailoverKind;
+use crate::membership::node::NodeKey;
 
 /// The pause of the primary lasts so many times longer than the failover may, so that it cannot end too early.
 const PAUSE_FACTOR: i64 = 2;
@@ -18,7 +18,7 @@ const PAUSE_FACTOR: i64 = 2;
 const NEWS_MS: i64 = 500;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct ManualFailover {
+pub(in crate::membership) struct ManualFailover {
     /// When it is given up; `None` while there is none.
     until: Option<Millis>,
     /// On the primary: the replica that asked.
@@ -33,7 +33,7 @@ pub(super) struct ManualFailover {
 
 /// The handover of a primary that shuts down.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Handover {
+pub(in crate::membership) struct Handover {
     /// The replica that is to take over.
     pub target: Option<NodeKey>,
     /// This primary has reported its own failure.
@@ -66,12 +66,15 @@ impl ManualFailover {
 }
 
 impl Core {
-    pub(super) fn manual_failover_ms(&self) -> i64 {
+    pub(in crate::membership) fn manual_failover_ms(&self) -> i64 {
         i64::try_from(self.settings.manual_failover_timeout_ms).unwrap_or(i64::MAX / 4)
     }
 
     /// CLUSTER FAILOVER on this replica.
-    pub(super) fn start_manual_failover(&mut self, kind: FailoverKind) -> Result<(), CommandError> {
+    pub(in crate::membership) fn start_manual_failover(
+        &mut self,
+        kind: FailoverKind,
+    ) -> Result<(), CommandError> {
         let error = |text: &str| Err(CommandError(text.to_owned()));
         if !self.members.me.is_replica() {
             return error("You should send CLUSTER FAILOVER to a replica");
@@ -119,7 +122,7 @@ impl Core {
     }
 
     /// A replica asks this primary to pause.
-    pub(super) fn pause_for_failover(&mut self, replica: NodeKey) {
+    pub(in crate::membership) fn pause_for_failover(&mut self, replica: NodeKey) {
         let node = self.members.get(replica);
         let Some(id) =
             node.filter(|node| node.primary() == Some(self.members.me.key)).map(|n| n.id)
@@ -144,7 +147,7 @@ impl Core {
     }
 
     /// A node reports that it no longer relies on a pause. It may have won, and the roster that says so may be on the other link.
-    pub(super) fn pause_released(&mut self, node: NodeKey) {
+    pub(in crate::membership) fn pause_released(&mut self, node: NodeKey) {
         if self.manual.replica == Some(node) && self.has_keepers() {
             self.pause_for(0);
         }
@@ -158,12 +161,12 @@ impl Core {
     }
 
     /// Whether the offset in this node's messages is final.
-    pub(super) fn is_paused_for_failover(&self) -> bool {
+    pub(in crate::membership) fn is_paused_for_failover(&self) -> bool {
         self.manual.replica.is_some() && self.data.writes_paused && !self.is_releasing_slots()
     }
 
     /// The data plane reported: the pause took effect, or the stream was applied up to the target.
-    pub(super) fn manual_failover_reported(&mut self) {
+    pub(in crate::membership) fn manual_failover_reported(&mut self) {
         if self.is_paused_for_failover()
             && let Some(replica) = self.manual.replica
         {
@@ -180,7 +183,7 @@ impl Core {
     }
 
     /// The primary says that it is paused at this offset.
-    pub(super) fn primary_paused(&mut self, sender: NodeKey, offset: u64) {
+    pub(in crate::membership) fn primary_paused(&mut self, sender: NodeKey, offset: u64) {
         let waits = self.manual.until.is_some() && self.manual.target.is_none();
         if self.members.me.primary() != Some(sender) || !waits {
             return;
@@ -195,7 +198,7 @@ impl Core {
 
     /// Gives up a manual failover that takes too long. This precedes every event: a replica that was paused must not count
     /// the votes that wait in its sockets, because its primary accepts writes again.
-    pub(super) fn expire_manual_failover(&mut self) {
+    pub(in crate::membership) fn expire_manual_failover(&mut self) {
         let is_proposing = self.manual.ready && self.keeping.agent.is_proposing();
         if self.manual.until.is_none_or(|until| self.now <= until) || is_proposing {
             return;
@@ -209,14 +212,14 @@ impl Core {
     }
 
     /// Keeps the replica informed during a manual failover.
-    pub(super) fn tick_manual_failover(&mut self) {
+    pub(in crate::membership) fn tick_manual_failover(&mut self) {
         if let Some(replica) = self.manual.replica {
             self.send_ping(replica, Kind::Ping);
         }
     }
 
     /// Ends a manual failover, whether or not it has succeeded.
-    pub(super) fn end_manual_failover(&mut self) {
+    pub(in crate::membership) fn end_manual_failover(&mut self) {
         if self.manual.replica.is_some() {
             self.push(Action::ResumeWrites);
         }

@@ -3,14 +3,14 @@
 
 use std::cmp::Ordering;
 
-use super::core::Core;
-use super::node::Node;
 use crate::bus::status;
+use crate::membership::core::Core;
+use crate::membership::node::Node;
 use crate::replication::{Era, SyncState, Version};
 
 /// How fit a replica is to lead, apart from the age of its copy. A greater value is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Fitness {
+pub(in crate::membership) struct Fitness {
     /// No option and no shutdown keeps it from taking over.
     pub is_willing: bool,
     /// See [`SyncState`].
@@ -39,12 +39,12 @@ impl Core {
         })
     }
 
-    pub(super) fn has_incomplete_aof(&self) -> bool {
+    pub(in crate::membership) fn has_incomplete_aof(&self) -> bool {
         self.data.lacks_aof_base
     }
 
     /// Judges this node by its state, and any other by what it has announced. Releases before 0.5 report only their link.
-    pub(super) fn fitness(&self, replica: &Node) -> Fitness {
+    pub(in crate::membership) fn fitness(&self, replica: &Node) -> Fitness {
         let is_me = replica.key == self.members.me.key;
         let is_connected =
             if is_me { self.data.primary_link_up } else { replica.reports(status::REPLICATING) };
@@ -60,17 +60,17 @@ impl Core {
         }
     }
 
-    pub(super) fn is_in_sync(&self, replica: &Node) -> bool {
+    pub(in crate::membership) fn is_in_sync(&self, replica: &Node) -> bool {
         self.fitness(replica).is_in_sync
     }
 
     /// The era of this node's data, if its history is one of this shard.
-    pub(super) fn own_era(&self) -> Option<Era> {
+    pub(in crate::membership) fn own_era(&self) -> Option<Era> {
         Era::of(self.data.history?, self.members.me.about.shard_id?)
     }
 
     /// How new this node's copy is. A restarted primary reports the copy that it has loaded.
-    pub(super) fn own_version(&self) -> Option<Version> {
+    pub(in crate::membership) fn own_version(&self) -> Option<Version> {
         if let Some(recovery) = self.unfinished_recovery() {
             return recovery.version;
         }
@@ -79,7 +79,7 @@ impl Core {
     }
 
     /// The version of a node's copy, where versions decide.
-    pub(super) fn version_of(&self, node: &Node) -> Option<Version> {
+    pub(in crate::membership) fn version_of(&self, node: &Node) -> Option<Version> {
         match node.key == self.members.me.key {
             _ if !self.has_keepers() => None,
             true => self.own_version(),
@@ -88,7 +88,7 @@ impl Core {
     }
 
     /// Orders the copies of two nodes of one shard. Without keepers, and beside earlier releases, their offsets decide.
-    pub(super) fn compare_copies(&self, one: &Node, other: &Node) -> Ordering {
+    pub(in crate::membership) fn compare_copies(&self, one: &Node, other: &Node) -> Ordering {
         let offset = |node: &Node| match node.key == self.members.me.key {
             true => self.shard_offset(),
             false => node.offset.unwrap_or(0),
@@ -100,12 +100,12 @@ impl Core {
     }
 
     /// Whether a node has a newer copy than this one.
-    pub(super) fn is_further(&self, node: &Node) -> bool {
+    pub(in crate::membership) fn is_further(&self, node: &Node) -> bool {
         self.compare_copies(node, &self.members.me).is_gt()
     }
 
     /// Whether this replica is known to have been in sync when its shard last served.
-    pub(super) fn was_in_sync(&self) -> bool {
+    pub(in crate::membership) fn was_in_sync(&self) -> bool {
         self.members.me.is_replica()
             && !self.is_loading()
             && (self.has_recent_data() || self.may_revive_shard())
@@ -113,7 +113,7 @@ impl Core {
 
     /// Whether this replica's copy is new enough to lead without an operator's consent. A copy that is at least as new as one that
     /// was in sync is as good as that one, whatever has happened to its process.
-    pub(super) fn has_sufficient_copy(&self) -> bool {
+    pub(in crate::membership) fn has_sufficient_copy(&self) -> bool {
         let replicas = self.members.me.primary().into_iter();
         let mut replicas = replicas.flat_map(|primary| self.members.replicas_of(primary));
         let own = self.version_of(&self.members.me);

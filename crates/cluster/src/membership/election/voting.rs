@@ -11,13 +11,13 @@ use std::collections::BTreeSet;
 
 use larder_base::time::Millis;
 
-use super::action::LogLevel;
-use super::core::Core;
 use super::log_phrases::{
     ELECTION_DELAYED, ELECTION_STARTED, ELECTION_WON, VOTE_DENIED, VOTE_GRANTED,
 };
-use super::node::{Health, Node, NodeKey};
 use crate::bus::{Body, Header, Kind, flags, status};
+use crate::membership::action::LogLevel;
+use crate::membership::core::Core;
+use crate::membership::node::{Health, Node, NodeKey};
 use crate::roster::flaws::{self, Flaw};
 
 /// The unit of all delays is the node timeout divided by this, at most [`DELAY_MS_MAX`].
@@ -38,7 +38,7 @@ const PREFERENCE_TIMEOUTS: i64 = 10;
 
 /// An election in which this node is the candidate.
 #[derive(Clone, Debug)]
-pub(super) struct Election {
+pub(in crate::membership) struct Election {
     /// Voters are to vote though the primary has not failed.
     pub forced: bool,
     /// When to ask, or to ask again.
@@ -55,7 +55,7 @@ pub(super) struct Election {
 
 /// Why a replica does not stand for election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Abstention {
+pub(in crate::membership) enum Abstention {
     Forbidden,
     ShuttingDown,
     Loading,
@@ -69,7 +69,7 @@ pub(super) enum Abstention {
 
 impl Core {
     /// Goes on with an election, or begins one if the primary is to be replaced.
-    pub(super) fn pursue_election(&mut self) {
+    pub(in crate::membership) fn pursue_election(&mut self) {
         let manual = self.manual.may_elect();
         if !self.holds_elections() || !self.wants_to_replace_primary(manual) {
             self.election = None;
@@ -117,7 +117,7 @@ impl Core {
     }
 
     /// While keepers are on: whether this replica wants them to make it the primary now.
-    pub(super) fn asks_for_shard(&self) -> bool {
+    pub(in crate::membership) fn asks_for_shard(&self) -> bool {
         let manual = self.manual.may_elect();
         let is_due = self.election.as_ref().is_some_and(|election| election.epoch.is_some());
         if self.is_guarded() { manual } else { is_due && self.wants_to_replace_primary(manual) }
@@ -321,7 +321,7 @@ impl Core {
         self.broadcast(&to, &Body::VoteRequest);
     }
 
-    pub(super) fn vote_received(&mut self, voter: NodeKey, voter_epoch: u64) {
+    pub(in crate::membership) fn vote_received(&mut self, voter: NodeKey, voter_epoch: u64) {
         // The primary serves again as soon as this replica has reported that it no longer stands.
         let counts = self.members.get(voter).is_some_and(Node::is_voter)
             && self.wants_to_replace_primary(self.manual.may_elect());
@@ -342,7 +342,7 @@ impl Core {
     }
 
     /// A replica asks for this node's vote.
-    pub(super) fn vote_requested(&mut self, candidate: NodeKey, request: &Header) {
+    pub(in crate::membership) fn vote_requested(&mut self, candidate: NodeKey, request: &Header) {
         if !self.members.me.is_voter() || !self.may_vote() {
             return;
         }

@@ -5,10 +5,10 @@
 //! stops serving before the election, whose result it may never learn. If it restarts from its
 //! outdated files, it asks the majority before it serves, like any primary.
 
-use super::action::{Action, LogLevel};
-use super::core::Core;
-use super::node::Node;
 use crate::bus::{Body, status};
+use crate::membership::action::{Action, LogLevel};
+use crate::membership::core::Core;
+use crate::membership::node::Node;
 
 /// Workers of job queues get this long to record and acknowledge the jobs that they have taken, because the handover
 /// closes their connections. Celery loses or repeats a job if one of those writes fails.
@@ -23,19 +23,19 @@ fn can_vote(node: &Node) -> bool {
 }
 
 impl Core {
-    pub(super) fn has_reliable_disk(&self) -> bool {
+    pub(in crate::membership) fn has_reliable_disk(&self) -> bool {
         let is_over = |at| self.since(at) > self.timers().probation();
         !self.has_bad_disk() && self.disk.faulty_at.is_none_or(is_over)
     }
 
-    pub(super) fn has_bad_disk(&self) -> bool {
+    pub(in crate::membership) fn has_bad_disk(&self) -> bool {
         self.data.cannot_save
             || self.data.is_disk_full
             || self.disk.faulty_ticks >= FAULTY_TICKS_MIN
     }
 
     /// A vote must be saved before it is sent, and this node would stand still until then.
-    pub(super) fn may_vote(&self) -> bool {
+    pub(in crate::membership) fn may_vote(&self) -> bool {
         !self.data.cannot_save && (!self.is_stepping_aside() || self.is_own_vote_needed())
     }
 
@@ -54,11 +54,11 @@ impl Core {
     }
 
     /// Whether a replica may win an election at any moment, without this node hearing of it.
-    pub(super) fn is_stepping_aside(&self) -> bool {
+    pub(in crate::membership) fn is_stepping_aside(&self) -> bool {
         self.manual.replica().is_some() && self.disk.asked_at.is_some()
     }
 
-    pub(super) fn tick_disk(&mut self) {
+    pub(in crate::membership) fn tick_disk(&mut self) {
         // After a pause of the process, a call to the disk seems to hang until its thread runs again.
         self.disk.faulty_ticks =
             self.data.disk_fault_ms.map_or(0, |_| self.disk.faulty_ticks.saturating_add(1));

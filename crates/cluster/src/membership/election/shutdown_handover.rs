@@ -6,12 +6,12 @@
 
 use larder_base::time::Millis;
 
-use super::action::LogLevel;
-use super::core::Core;
-use super::event::{Event, FailoverKind, ShutdownStep};
 use super::manual_failover::Handover;
-use super::node::{Node, NodeKey};
 use crate::bus::{Body, Kind, status};
+use crate::membership::action::LogLevel;
+use crate::membership::core::Core;
+use crate::membership::event::{Event, FailoverKind, ShutdownStep};
+use crate::membership::node::{Node, NodeKey};
 use crate::node_id::NodeId;
 
 /// Why a planned failover does not begin. The text is the error reply.
@@ -60,7 +60,7 @@ impl Core {
         Ok(())
     }
 
-    pub(super) fn shutdown_step(&mut self, step: ShutdownStep) {
+    pub(in crate::membership) fn shutdown_step(&mut self, step: ShutdownStep) {
         self.ending = step != ShutdownStep::Aborted;
         self.handover = None;
         if let Some(primary) = self.members.me.primary() {
@@ -75,7 +75,7 @@ impl Core {
         }
     }
 
-    pub(super) fn pursue_handover(&mut self) {
+    pub(in crate::membership) fn pursue_handover(&mut self) {
         let Some(handover) = self.handover.take().filter(|_| self.members.me.owns_slots()) else {
             return;
         };
@@ -122,7 +122,7 @@ impl Core {
     }
 
     /// The primary of this replica asks it to take over.
-    pub(super) fn handover_requested(&mut self) {
+    pub(in crate::membership) fn handover_requested(&mut self) {
         if self.settings.replica_no_failover || self.ending || self.manual.is_running() {
             return;
         }

@@ -4,14 +4,14 @@
 //! announces when its AOF has writes that no replica has received for a second. An election would discard those. So after a crash
 //! its replicas wait a whole node timeout for it, and longer if it is loading by then.
 
-use super::core::Core;
-use super::node::Node;
-use super::restart::sync_check::Lag;
 use crate::bus::Kind;
+use crate::membership::core::Core;
+use crate::membership::node::Node;
+use crate::membership::restart::sync_check::Lag;
 use crate::replication::LAG_MS_MAX;
 
 /// A replica tries to reach its primary once a second, so it waits at least this long for the next sign of a load.
-pub(super) const LOAD_SIGN_MS_MIN: i64 = 2500;
+pub(in crate::membership) const LOAD_SIGN_MS_MIN: i64 = 2500;
 
 fn has_unreplicated_writes(primary: &Node) -> bool {
     primary.services.is_some_and(|it| it.has_unreplicated_writes)
@@ -19,11 +19,11 @@ fn has_unreplicated_writes(primary: &Node) -> bool {
 
 impl Core {
     /// Whether this replica gives its crashed primary time to return.
-    pub(super) fn awaits_restart(&self) -> bool {
+    pub(in crate::membership) fn awaits_restart(&self) -> bool {
         self.lag.restart.is_some_and(|(_, until)| self.now < until)
     }
 
-    pub(super) fn tick_lag(&mut self) {
+    pub(in crate::membership) fn tick_lag(&mut self) {
         let Some(primary) = self.followed_node() else {
             let (was_primary, was_behind) = (self.members.me.owns_slots(), self.lag.was_behind);
             self.lag = Lag { was_primary, was_behind, ..Lag::default() };

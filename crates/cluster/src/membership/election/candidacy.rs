@@ -1,11 +1,11 @@
 //! Whether a replica stands for election when its primary has failed, and why not.
 
-use super::action::LogLevel;
-use super::core::Core;
-use super::election::Abstention;
 use super::log_phrases::NOT_STANDING;
-use super::node::{Health, Node};
+use super::voting::Abstention;
 use crate::bus::status;
+use crate::membership::action::LogLevel;
+use crate::membership::core::Core;
+use crate::membership::node::{Health, Node};
 
 /// An unchanged reason is logged again after this time.
 const LOG_AGAIN_MS: i64 = 60_000;
@@ -14,7 +14,7 @@ const CATCH_UP_MS_MIN: i64 = 2000;
 
 impl Core {
     /// Whether this replica is to hold an election now. `manual`: an operator wants one.
-    pub(super) fn wants_to_replace_primary(&self, manual: bool) -> bool {
+    pub(in crate::membership) fn wants_to_replace_primary(&self, manual: bool) -> bool {
         manual && self.followed_node().is_some_and(|primary| !primary.slots.is_empty())
             || self.needs_new_primary() && self.abstention().is_none()
     }
@@ -25,7 +25,7 @@ impl Core {
     }
 
     /// Why this replica would not stand.
-    pub(super) fn abstention(&self) -> Option<Abstention> {
+    pub(in crate::membership) fn abstention(&self) -> Option<Abstention> {
         if self.settings.replica_no_failover {
             Some(Abstention::Forbidden)
         } else if self.is_loading() {
@@ -53,7 +53,7 @@ impl Core {
     }
 
     /// Tells the operator why the shard stays down.
-    pub(super) fn explain_abstention(&mut self) {
+    pub(in crate::membership) fn explain_abstention(&mut self) {
         let reason = self.needs_new_primary().then(|| self.abstention()).flatten();
         let Some(reason) = reason else {
             self.abstained = None;
@@ -96,7 +96,7 @@ impl Core {
     }
 
     /// Whether the data is not older than `cluster-replica-validity-factor` allows.
-    pub(super) fn has_recent_data(&self) -> bool {
+    pub(in crate::membership) fn has_recent_data(&self) -> bool {
         let factor = i64::from(self.settings.replica_validity_factor);
         let ping = i64::try_from(self.settings.replication_ping_ms).unwrap_or(i64::MAX);
         let allowed = ping.saturating_add(self.timeout().saturating_mul(factor + 1));
@@ -117,7 +117,7 @@ impl Core {
     }
 
     /// A failed primary that still answers stops serving when it hears of the election. Its last writes are worth a short wait.
-    pub(super) fn awaits_last_writes(&self) -> bool {
+    pub(in crate::membership) fn awaits_last_writes(&self) -> bool {
         let patience = self.timeout().max(CATCH_UP_MS_MIN);
         self.primary_with_more_data().is_some_and(
             |primary| matches!(primary.health, Health::Failed(at) if self.since(at) < patience),
@@ -125,7 +125,7 @@ impl Core {
     }
 
     /// The other replicas of the same primary that may ask for votes.
-    pub(super) fn rivals(&self) -> impl Iterator<Item = &Node> {
+    pub(in crate::membership) fn rivals(&self) -> impl Iterator<Item = &Node> {
         let me = &self.members.me;
         let replicas = me.primary().into_iter().flat_map(|key| self.members.replicas_of(key));
         replicas.filter(|node| node.key != me.key && node.is_ok() && !node.no_failover)
