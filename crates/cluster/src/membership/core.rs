@@ -6,13 +6,14 @@ use larder_base::time::Millis;
 use larder_base::{Rng, Slot};
 
 use super::action::{Action, CommandError, LogLevel};
+use super::detection::availability::Availability;
+use super::detection::debug_faults::Faults;
+use super::detection::links::Links;
 use super::election::manual_failover::{Handover, ManualFailover};
 use super::election::voting::{Abstention, Election};
 use super::event::{Command, DataReport, Event, LinkId};
-use super::faults::Faults;
 use super::joining::state::Upkeep;
 use super::keeping::{Keeping, Loading, Revival};
-use super::links::Links;
 use super::members::Members;
 use super::node::NodeKey;
 use super::output::Output;
@@ -20,7 +21,6 @@ use super::restart::sync_check::{Following, Lag};
 use super::settings::Settings;
 use super::slots::departed::Departed;
 use super::slots::import_state::Import;
-use super::state::Availability;
 use super::stats::Stats;
 use crate::SlotSet;
 use crate::bus::{Address, Decoded};
@@ -59,7 +59,7 @@ pub(super) struct Disk {
     pub asked_at: Option<Millis>,
 }
 
-/// What has arrived while nodes.conf was being saved: see `unsaved`.
+/// What has arrived while nodes.conf was being saved: see `during_save`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deferred {
     pub events: Vec<Event>,

@@ -5,9 +5,9 @@
 use crate::bus::{Body, status};
 use crate::membership::action::LogLevel;
 use crate::membership::core::Core;
+use crate::membership::detection::availability::{Recovery, RecoveryStage};
 use crate::membership::event::DataReport;
 use crate::membership::node::Node;
-use crate::membership::state::{Recovery, RecoveryStage};
 use crate::replication::{Era, Fork, Offset, Position, PrimaryDescription, ReplicationId, Version};
 use crate::roster::Mode;
 use crate::routing::DownReason;

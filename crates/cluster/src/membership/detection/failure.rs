@@ -10,11 +10,11 @@
 use larder_base::Slot;
 use larder_base::time::Millis;
 
-use super::action::LogLevel;
-use super::core::Core;
-use super::members::Members;
-use super::node::{Health, Node, NodeKey};
 use crate::bus::{Body, ExtensionSet, Kind, status};
+use crate::membership::action::LogLevel;
+use crate::membership::core::Core;
+use crate::membership::members::Members;
+use crate::membership::node::{Health, Node, NodeKey};
 use crate::node_id::NodeId;
 use crate::roster::flaws::{self, Flaw};
 
@@ -36,13 +36,13 @@ impl Core {
     ///
     /// Silence counts from its last sign of life to anybody, and not from the ping, so that a failure is seen after one node
     /// timeout whenever the last ping was. A node that stands still for less than half of it is never suspected.
-    pub(super) fn is_silent(&self, node: &Node) -> bool {
+    pub(in crate::membership) fn is_silent(&self, node: &Node) -> bool {
         self.silent_from(node).is_some_and(|from| self.now > from)
     }
 
     /// After which moment a node counts as silent if nothing changes. A primary without a majority serves nothing, so it counts as
     /// silent even where it is heard, provided that it has a replica.
-    pub(super) fn silent_from(&self, node: &Node) -> Option<Millis> {
+    pub(in crate::membership) fn silent_from(&self, node: &Node) -> Option<Millis> {
         let is_willing = |replica: &Node| replica.is_ok() && !replica.no_failover;
         let stopped = node
             .without_majority
@@ -65,12 +65,12 @@ impl Core {
     }
 
     /// After which moment a process counts as ended whose port has refused connections since `refused`.
-    pub(super) fn ended_from(&self, refused: Millis) -> Millis {
+    pub(in crate::membership) fn ended_from(&self, refused: Millis) -> Millis {
         refused.saturating_add(self.timers().refusal())
     }
 
     /// Whether a running replica could replace this primary.
-    pub(super) fn has_successor(&self, primary: &Node) -> bool {
+    pub(in crate::membership) fn has_successor(&self, primary: &Node) -> bool {
         self.members.replicas_of(primary.key).any(|node| match node.key == self.members.me.key {
             true => self.abstention().is_none(),
             false => node.may_stand() && node.is_ok() && node.refused.is_none(),
@@ -96,16 +96,16 @@ impl Core {
     }
 
     /// When the next node may have to be suspected.
-    pub(super) fn next_suspicion(&self) -> Option<Millis> {
+    pub(in crate::membership) fn next_suspicion(&self) -> Option<Millis> {
         // What comes later is seen by the next tick.
-        let soon = self.last_tick.saturating_add(super::TICK_MS.cast_signed());
+        let soon = self.last_tick.saturating_add(crate::membership::TICK_MS.cast_signed());
         let nodes = self.members.in_turn(soon).filter(|node| node.is_ok() && !node.handshake);
         nodes.filter_map(|node| self.silent_from(node)).min().map(|from| from.saturating_add(1))
     }
 
     /// Suspects these nodes, and tells those who decide at once: waiting for the next heartbeat would cost up to half of the
     /// node timeout.
-    pub(super) fn suspect(&mut self, silent: &[NodeKey]) {
+    pub(in crate::membership) fn suspect(&mut self, silent: &[NodeKey]) {
         for key in silent {
             let Some(node) = self.members.get_mut(*key) else { continue };
             node.health = Health::Suspected;
@@ -145,7 +145,12 @@ impl Core {
     }
 
     /// A primary with slots says whether a node answers it.
-    pub(super) fn failure_reported(&mut self, reporter: NodeKey, about: NodeKey, failing: bool) {
+    pub(in crate::membership) fn failure_reported(
+        &mut self,
+        reporter: NodeKey,
+        about: NodeKey,
+        failing: bool,
+    ) {
         let now = self.now;
         let is_new = self.members.take_report(about, reporter, failing.then_some(now));
         if is_new && self.settings.log_details {
@@ -163,7 +168,7 @@ impl Core {
     ///
     /// A FAIL message reaches only the nodes that its sender is connected to. Those stop reporting the failure in every
     /// heartbeat, so in a large cluster the remaining nodes might never collect a majority of reports.
-    pub(super) fn failure_gossiped(&mut self, sender: NodeKey, about: NodeKey) {
+    pub(in crate::membership) fn failure_gossiped(&mut self, sender: NodeKey, about: NodeKey) {
         let is_suspected = |node: &&Node| node.health == Health::Suspected && self.is_silent(node);
         let Some(node) = self.members.get(about).filter(is_suspected) else { return };
         let Some(sender) = self.members.get(sender) else { return };
@@ -178,7 +183,7 @@ impl Core {
 
     /// A keeper gets answers from a node. If that is a primary which failed some time ago and is not heard here, the cluster has
     /// taken it back, and the fault lies on the path to this node. A replica must not replace it for that.
-    pub(super) fn doubt_failure(&mut self, key: NodeKey) {
+    pub(in crate::membership) fn doubt_failure(&mut self, key: NodeKey) {
         let is_outdated = |node: &Node| {
             matches!(node.health, Health::Failed(at) if self.since(at) > self.timeout())
                 && node.owns_slots()
@@ -195,7 +200,7 @@ impl Core {
     }
 
     /// Number of reports about a node that still count.
-    pub(super) fn report_count(&self, node: &Node) -> usize {
+    pub(in crate::membership) fn report_count(&self, node: &Node) -> usize {
         if node.reporters == 0 {
             return 0;
         }
@@ -236,7 +241,7 @@ impl Core {
         }
     }
 
-    pub(super) fn set_failed(&mut self, key: NodeKey) {
+    pub(in crate::membership) fn set_failed(&mut self, key: NodeKey) {
         let now = self.now;
         let Some(node) = self.members.get_mut(key) else { return };
         node.health = Health::Failed(now);
@@ -248,13 +253,13 @@ impl Core {
         }
     }
 
-    pub(super) fn broadcast_fail(&mut self, id: NodeId) {
+    pub(in crate::membership) fn broadcast_fail(&mut self, id: NodeId) {
         let to = self.members.other_keys();
         self.broadcast(&to, &Body::Fail(id));
     }
 
     /// A member says that a majority agrees.
-    pub(super) fn fail_received(&mut self, sender: NodeKey, failed: NodeId) {
+    pub(in crate::membership) fn fail_received(&mut self, sender: NodeKey, failed: NodeId) {
         let Some(key) = self.members.key_of(failed) else { return };
         if key == sender
             && let Some(node) = self.members.get_mut(key)
@@ -274,7 +279,7 @@ impl Core {
     }
 
     /// A failed node answers again.
-    pub(super) fn reachable_again(&mut self, key: NodeKey, since: Millis) {
+    pub(in crate::membership) fn reachable_again(&mut self, key: NodeKey, since: Millis) {
         let old = self.since(since) > self.timeout() * UNDO_TIMEOUTS;
         let contested =
             self.members.get(key).is_some_and(|node| self.is_being_replaced(node, since));

@@ -2,10 +2,10 @@
 
 use larder_base::time::Millis;
 
-use super::core::Core;
-use super::event::LinkId;
-use super::node::{Health, Node, NodeKey};
 use crate::bus::{Body, ExtensionSet, FailoverNotice, Gossip, Header, Kind, flags, status};
+use crate::membership::core::Core;
+use crate::membership::event::LinkId;
+use crate::membership::node::{Health, Node, NodeKey};
 
 /// What this node can read, as header flags.
 const OWN_ABILITIES: u16 = flags::EXTENSIONS | flags::LIGHT_PUBLISH | flags::LIGHT_MODULE;
@@ -18,7 +18,7 @@ const GOSSIP_MAX: usize = 12;
 
 impl Core {
     /// The header of every message. A replica speaks for the slots of its primary.
-    pub(super) fn header(&self) -> Header {
+    pub(in crate::membership) fn header(&self) -> Header {
         let me = &self.members.me;
         let speaker = self.members.my_primary().unwrap_or(me);
         let primary_failed = me.is_replica() && speaker.is_failed();
@@ -70,7 +70,7 @@ impl Core {
     }
 
     /// PING or MEET on the node's outbound link.
-    pub(super) fn send_ping(&mut self, key: NodeKey, kind: Kind) {
+    pub(in crate::membership) fn send_ping(&mut self, key: NodeKey, kind: Kind) {
         let body = self.heartbeat(kind, Some(key));
         if !self.send_to(key, body) {
             return;
@@ -83,7 +83,7 @@ impl Core {
     }
 
     /// The answer to a PING or MEET, on the link on which it came.
-    pub(super) fn send_pong(&mut self, id: LinkId) {
+    pub(in crate::membership) fn send_pong(&mut self, id: LinkId) {
         let key = self.links.get(id).and_then(|link| link.node);
         let known = key.and_then(|key| self.members.get(key));
         let mut set = known.map_or(ExtensionSet::Hostname, Node::extension_set);
@@ -99,14 +99,14 @@ impl Core {
     }
 
     /// Tells all nodes about a change at once.
-    pub(super) fn broadcast_pong(&mut self) {
+    pub(in crate::membership) fn broadcast_pong(&mut self) {
         let body = self.heartbeat(Kind::Pong, None);
         let to = self.members.other_keys();
         self.broadcast(&to, &body);
     }
 
     /// A heartbeat for `to`, or for everybody.
-    pub(super) fn heartbeat(&mut self, kind: Kind, to: Option<NodeKey>) -> Body {
+    pub(in crate::membership) fn heartbeat(&mut self, kind: Kind, to: Option<NodeKey>) -> Body {
         let is_new = kind == Kind::Meet && self.is_returning();
         let gossip = if is_new { Vec::new() } else { self.choose_gossip(to) };
         let mut extensions = self.members.me.about.clone();

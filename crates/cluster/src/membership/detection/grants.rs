@@ -6,14 +6,14 @@
 
 use larder_base::time::Millis;
 
-use super::core::Core;
-use super::node::{Grant, Node, NodeKey};
+use crate::membership::core::Core;
+use crate::membership::node::{Grant, Node, NodeKey};
 use crate::roster::flaws::{self, Flaw};
 use crate::timers::Timers;
 
 impl Core {
     /// For how long this node honours each of its answers.
-    pub(super) fn honoured_grant(&self) -> i64 {
+    pub(in crate::membership) fn honoured_grant(&self) -> i64 {
         match flaws::has(Flaw::GrantIsForgotten) {
             true => self.timers().grant(),
             false => self.availability.grants.longest,
@@ -21,7 +21,7 @@ impl Core {
     }
 
     /// At the start. `saved` is the longest grant that an earlier process may have left running.
-    pub(super) fn resume_grants(&mut self, saved: Option<i64>) {
+    pub(in crate::membership) fn resume_grants(&mut self, saved: Option<i64>) {
         let grant = saved.unwrap_or(self.timers().grant());
         let grants = &mut self.availability.grants;
         (grants.stated, grants.longest, grants.shortest) = (grant, grant, i64::MAX);
@@ -29,7 +29,7 @@ impl Core {
     }
 
     /// The node timeout may have changed. A shorter grant is stated at once, and a longer one when it is on disk.
-    pub(super) fn change_grant(&mut self) {
+    pub(in crate::membership) fn change_grant(&mut self) {
         let wanted = self.timers().grant();
         let grants = &mut self.availability.grants;
         if wanted == grants.stated {
@@ -42,7 +42,7 @@ impl Core {
         }
     }
 
-    pub(super) fn tick_grants(&mut self) {
+    pub(in crate::membership) fn tick_grants(&mut self) {
         let (wanted, (changed_at, tick)) =
             (self.timers().grant(), self.availability.grants.changed);
         // Pings are answered during a save too. The first tick can come before that save has begun, but the second cannot.
@@ -61,12 +61,12 @@ impl Core {
     }
 
     /// The timers by which this node must ping, so that no grant runs out.
-    pub(super) fn ping_timers(&self) -> Timers {
+    pub(in crate::membership) fn ping_timers(&self) -> Timers {
         Timers::new(self.timeout().min(self.availability.grants.shortest).unsigned_abs())
     }
 
     /// A node has answered a ping that was sent at `asked`. Releases before 0.7 state no grant.
-    pub(super) fn take_grant(&mut self, key: NodeKey, asked: Millis) {
+    pub(in crate::membership) fn take_grant(&mut self, key: NodeKey, asked: Millis) {
         let Some(node) = self.members.get_linked_mut(key) else { return };
         let notice = node.failover.filter(|_| !flaws::has(Flaw::LeaseIgnoresGrant));
         node.grant = notice.and_then(|it| it.grant_ms).map(|ms| {
@@ -79,7 +79,7 @@ impl Core {
     }
 
     /// When the lease from a voter ends at the latest, by that voter's own timeout.
-    pub(super) fn granted_until(&self, voter: &Node) -> Millis {
+    pub(in crate::membership) fn granted_until(&self, voter: &Node) -> Millis {
         let Some(grant) = voter.grant.filter(|_| self.pings_everybody()) else {
             return Millis::MAX;
         };

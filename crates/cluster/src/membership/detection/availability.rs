@@ -5,10 +5,10 @@
 use larder_base::Slot;
 use larder_base::time::Millis;
 
-use super::action::LogLevel;
-use super::core::Core;
-use super::node::{Health, Node, NodeKey};
 use crate::bus::{Gossip, Kind, flags, status};
+use crate::membership::action::LogLevel;
+use crate::membership::core::Core;
+use crate::membership::node::{Health, Node, NodeKey};
 use crate::replication::Version;
 use crate::routing::{ClusterState, DownReason};
 
@@ -22,7 +22,7 @@ const FAILED_NODE_MS: i64 = 1000;
 const UNSEEN_ELECTION_MS: i64 = 2000;
 
 #[derive(Clone, Debug)]
-pub(super) struct Availability {
+pub(in crate::membership) struct Availability {
     pub state: ClusterState,
     /// Since when this node asks for the others' view, and why.
     rejoining: Option<(Millis, DownReason)>,
@@ -40,7 +40,7 @@ pub(super) struct Availability {
 
 /// What the module `grants` remembers, in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Grants {
+pub(in crate::membership) struct Grants {
     /// The grant that this node's answers state.
     pub stated: i64,
     /// The longest of its grants that may be running. It is saved.
@@ -53,7 +53,7 @@ pub(super) struct Grants {
 
 /// What a primary started with, and how far it has compared that with its replicas.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Recovery {
+pub(in crate::membership) struct Recovery {
     /// The offset of the loaded data.
     pub offset: u64,
     pub version: Option<Version>,
@@ -66,7 +66,7 @@ pub(super) struct Recovery {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RecoveryStage {
+pub(in crate::membership) enum RecoveryStage {
     Checking,
     Resigning {
         since: Millis,
@@ -97,7 +97,7 @@ impl Availability {
 
 impl Core {
     /// Others may be replacing this primary: it asks them before it goes on.
-    pub(super) fn doubt_own_role(&mut self) {
+    pub(in crate::membership) fn doubt_own_role(&mut self) {
         let reason = self.availability.rejoining.map(|(_, reason)| reason);
         // Every voter may report the failure. Asking again is needed only if an answer has been counted.
         let is_asking = reason.is_some() && self.members.overview().heard_voters == 0;
@@ -106,21 +106,21 @@ impl Core {
         }
     }
 
-    pub(super) const fn is_in_minority(&self) -> bool {
+    pub(in crate::membership) const fn is_in_minority(&self) -> bool {
         self.availability.in_minority
     }
 
     /// Whether most of the primaries with slots do not answer, or did not until a moment ago.
-    pub(super) const fn is_cut_off(&self) -> bool {
+    pub(in crate::membership) const fn is_cut_off(&self) -> bool {
         self.availability.in_minority || self.availability.rejoining.is_some()
     }
 
-    pub(super) fn is_serving(&self) -> bool {
+    pub(in crate::membership) fn is_serving(&self) -> bool {
         self.availability.state == ClusterState::Ok
     }
 
     /// Sees whether this process itself did not run for a while.
-    pub(super) fn notice_standstill(&mut self, last_run: Millis) {
+    pub(in crate::membership) fn notice_standstill(&mut self, last_run: Millis) {
         let gap = self.since(last_run);
         if gap <= self.timers().standstill() {
             return;
@@ -136,12 +136,12 @@ impl Core {
     }
 
     /// Asks all nodes again. A node that is already asking keeps its reason.
-    pub(super) fn rejoin_for(&mut self, reason: DownReason) {
+    pub(in crate::membership) fn rejoin_for(&mut self, reason: DownReason) {
         self.rejoin(self.availability.rejoining.map_or(reason, |(_, earlier)| earlier));
     }
 
     /// Asks everybody anew.
-    pub(super) fn rejoin(&mut self, reason: DownReason) {
+    pub(in crate::membership) fn rejoin(&mut self, reason: DownReason) {
         self.availability.majority_since = None;
         self.availability.rejoining = Some((self.now, reason));
         for node in self.members.others_mut() {
@@ -158,7 +158,7 @@ impl Core {
 
     /// A ping that was never answered would make all later answers on its link seem too old. So links are renewed on which the
     /// awaited answer does not come.
-    pub(super) fn renew_unanswered_links(&mut self) {
+    pub(in crate::membership) fn renew_unanswered_links(&mut self) {
         let rejoining = self.availability.rejoining.map(|(since, _)| since);
         let primary = self.members.me.primary();
         let is_late = |asked: Millis| self.since(asked) > self.timeout() / 2;
@@ -210,7 +210,7 @@ impl Core {
     }
 
     /// The replicas of this primary. After a restart, its nodes.conf may still give another member of the shard an earlier role.
-    pub(super) fn other_copies(&self) -> impl Iterator<Item = &Node> {
+    pub(in crate::membership) fn other_copies(&self) -> impl Iterator<Item = &Node> {
         let (me, by_shard) = (&self.members.me, self.has_keepers() && self.is_recovering());
         self.members.others().filter(move |node| {
             node.primary() == Some(me.key)
@@ -250,7 +250,7 @@ impl Core {
 
     /// Whether an answer is no reason for this primary to serve: the node regards it as failed, or is a replica whose offset may
     /// still grow from the stream of the previous process.
-    pub(super) fn objects(&self, key: NodeKey, gossip: &[Gossip]) -> bool {
+    pub(in crate::membership) fn objects(&self, key: NodeKey, gossip: &[Gossip]) -> bool {
         let me = &self.members.me;
         let Some(node) = self.members.get(key).filter(|_| me.owns_slots()) else { return false };
         if self.denies_lease(node) {
@@ -265,7 +265,7 @@ impl Core {
     }
 
     /// Objections end without notice, so a primary that waits for that asks at every tick.
-    pub(super) fn ask_objectors_again(&mut self) {
+    pub(in crate::membership) fn ask_objectors_again(&mut self) {
         if self.availability.rejoining.is_none() || self.is_resigning() {
             return;
         }
@@ -277,7 +277,7 @@ impl Core {
     }
 
     /// Recomputes whether this node serves.
-    pub(super) fn update_state(&mut self) {
+    pub(in crate::membership) fn update_state(&mut self) {
         let reachable =
             self.members.overview().reachable_voters + usize::from(self.members.me.is_voter());
         let majority = reachable >= self.members.quorum() && !self.lacks_majority();

@@ -8,12 +8,12 @@
 
 use larder_base::time::Millis;
 
-use super::action::Action;
-use super::core::{Core, Deferred};
-use super::event::{Event, LinkId};
-use super::keepers::roster_sends;
-use super::node::NodeKey;
 use crate::bus::{self, Body, Decoded, ExtensionSet, Header, Kind, Message, status};
+use crate::membership::action::Action;
+use crate::membership::core::{Core, Deferred};
+use crate::membership::event::{Event, LinkId};
+use crate::membership::keepers::roster_sends;
+use crate::membership::node::NodeKey;
 use crate::roster;
 
 /// Messages beyond so many bytes are lost, as on a link that is too slow.
@@ -48,7 +48,7 @@ impl Core {
         std::mem::take(&mut self.output.pending)
     }
 
-    pub(super) fn catch_up_after_save(&mut self) {
+    pub(in crate::membership) fn catch_up_after_save(&mut self) {
         let Deferred { events, messages, bytes, .. } = std::mem::take(&mut self.deferred);
         self.deferred.is_replaying = true;
         for (link, message) in messages {

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use larder_base::time::Millis;
 use rustc_hash::FxBuildHasher;
 
-use super::action::{Action, Frame, Lane, LogLevel};
-use super::core::Core;
-use super::event::{Fault, LinkId};
-use super::node::{Node, NodeKey};
 use crate::NodeId;
 use crate::bus::{
     self, Body, Decoded, ExtensionSet, FrameReader, Introduction, Kind, Message, SenderState,
 };
+use crate::membership::action::{Action, Frame, Lane, LogLevel};
+use crate::membership::core::Core;
+use crate::membership::event::{Fault, LinkId};
+use crate::membership::node::{Node, NodeKey};
 
 /// Most inbound links whose sender is not known. Each may hold a frame of a megabyte.
 const UNKNOWN_LINKS_MAX: usize = 256;
@@ -28,7 +28,7 @@ const PAUSE_SHARE: i64 = 4;
 
 /// One connection.
 #[derive(Clone, Debug)]
-pub(super) struct Link {
+pub(in crate::membership) struct Link {
     /// The node at the other end, once it is known.
     pub node: Option<NodeKey>,
     /// The sender of the last full frame, if that was no member then.
@@ -48,7 +48,7 @@ pub(super) struct Link {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Links {
+pub(in crate::membership) struct Links {
     all: HashMap<LinkId, Link, FxBuildHasher>,
     /// Those whose node is not known.
     unknown: BTreeSet<LinkId>,
@@ -106,7 +106,7 @@ impl Links {
 
 impl Core {
     /// Opens the outbound link to a node.
-    pub(super) fn connect(&mut self, key: NodeKey) {
+    pub(in crate::membership) fn connect(&mut self, key: NodeKey) {
         let (now, pause_max) = (self.now, self.timeout() / PAUSE_SHARE);
         let Some(node) = self.members.get_linked_mut(key) else { return };
         if node.outbound.is_some() || !node.has_address() || self.faults.no_reconnection {
@@ -128,7 +128,7 @@ impl Core {
     }
 
     /// An outbound link stands: greet the peer.
-    pub(super) fn link_connected(&mut self, id: LinkId) {
+    pub(in crate::membership) fn link_connected(&mut self, id: LinkId) {
         let Some(link) = self.links.get_mut(id) else { return };
         link.established = true;
         let Some(key) = link.node else { return self.send_introduction(id, Introduction::Hello) };
@@ -136,7 +136,7 @@ impl Core {
         self.send_ping(key, if greets { Kind::Meet } else { Kind::Ping });
     }
 
-    pub(super) fn link_accepted(&mut self, id: LinkId, peer: IpAddr, local: IpAddr) {
+    pub(in crate::membership) fn link_accepted(&mut self, id: LinkId, peer: IpAddr, local: IpAddr) {
         if matches!(id, LinkId::Outbound(_)) || self.links.unknown.len() >= UNKNOWN_LINKS_MAX {
             self.push(Action::Close(id));
             return;
@@ -148,12 +148,12 @@ impl Core {
     }
 
     /// A link is gone without this node's doing.
-    pub(super) fn link_closed(&mut self, id: LinkId) {
+    pub(in crate::membership) fn link_closed(&mut self, id: LinkId) {
         self.drop_link(id);
     }
 
     /// No process listens on a peer's port.
-    pub(super) fn link_refused(&mut self, id: LinkId) {
+    pub(in crate::membership) fn link_refused(&mut self, id: LinkId) {
         let now = self.now;
         let key = self.links.get(id).and_then(|link| link.node);
         let node = key.and_then(|key| self.members.get(key));
@@ -167,17 +167,17 @@ impl Core {
     }
 
     /// Whether the outbound link to a node is established.
-    pub(super) fn is_linked(&self, node: &Node) -> bool {
+    pub(in crate::membership) fn is_linked(&self, node: &Node) -> bool {
         node.outbound.and_then(|id| self.links.get(id)).is_some_and(|link| link.established)
     }
 
     /// Whether a node answers promptly, whatever the cluster thinks of it.
-    pub(super) fn is_in_contact(&self, node: &Node) -> bool {
+    pub(in crate::membership) fn is_in_contact(&self, node: &Node) -> bool {
         self.is_linked(node) && node.ping_sent.is_none_or(|at| self.since(at) <= self.timeout() / 4)
     }
 
     /// Closes a link.
-    pub(super) fn close_link(&mut self, id: LinkId) {
+    pub(in crate::membership) fn close_link(&mut self, id: LinkId) {
         if self.drop_link(id) {
             self.push(Action::Close(id));
         }
@@ -206,7 +206,7 @@ impl Core {
     }
 
     /// Binds an inbound link to the node that sends on it.
-    pub(super) fn identify_link(&mut self, id: LinkId, key: NodeKey) {
+    pub(in crate::membership) fn identify_link(&mut self, id: LinkId, key: NodeKey) {
         let Some(link) = self.links.get_mut(id) else { return };
         if link.node == Some(key) || matches!(id, LinkId::Outbound(_)) {
             return;
@@ -257,7 +257,7 @@ impl Core {
     }
 
     /// Passes each message that these bytes complete to `take`, with the length of its full frame.
-    pub(super) fn read_link(
+    pub(in crate::membership) fn read_link(
         &mut self,
         id: LinkId,
         bytes: Vec<u8>,
@@ -303,7 +303,7 @@ impl Core {
     }
 
     /// Sends a body to a node on its outbound link. `false` if there is none.
-    pub(super) fn send_to(&mut self, key: NodeKey, body: Body) -> bool {
+    pub(in crate::membership) fn send_to(&mut self, key: NodeKey, body: Body) -> bool {
         let Some(node) = self.members.get(key) else { return false };
         let set = node.extension_set();
         let Some(id) = node.outbound else { return false };
@@ -315,14 +315,14 @@ impl Core {
     }
 
     /// Sends a body on a link.
-    pub(super) fn send_on(&mut self, id: LinkId, body: Body, set: ExtensionSet) {
+    pub(in crate::membership) fn send_on(&mut self, id: LinkId, body: Body, set: ExtensionSet) {
         let kind = kind_of(&body);
         let bytes = bus::encode(&Message { header: self.header(), body }, set);
         self.send_frame(id, kind, bytes.into());
     }
 
     /// Sends an encoded frame on a link.
-    pub(super) fn send_frame(&mut self, link: LinkId, kind: Kind, bytes: Arc<[u8]>) {
+    pub(in crate::membership) fn send_frame(&mut self, link: LinkId, kind: Kind, bytes: Arc<[u8]>) {
         let peer = self.links.get(link).filter(|link| link.reads_short);
         let bytes = peer.and_then(|_| bus::shorten(&bytes)).map_or(bytes, Arc::from);
         self.stats.count_sent(kind);
@@ -345,7 +345,7 @@ impl Core {
 
     /// Sends the same body to these nodes, as far as they are connected. Frames are shared by those who understand the same
     /// extensions.
-    pub(super) fn broadcast(&mut self, to: &[NodeKey], body: &Body) {
+    pub(in crate::membership) fn broadcast(&mut self, to: &[NodeKey], body: &Body) {
         let header = self.header();
         let kind = kind_of(body);
         let mut encoded: BTreeMap<ExtensionSet, Arc<[u8]>> = BTreeMap::new();
@@ -383,7 +383,7 @@ fn kind_of(body: &Body) -> Kind {
 
 /// Faults that tests ask for.
 impl Core {
-    pub(super) fn begin_fault(&mut self, fault: &Fault) {
+    pub(in crate::membership) fn begin_fault(&mut self, fault: &Fault) {
         self.faults.begin(fault);
         let Fault::Cut { node: id, to, from } = fault else { return };
         let all = id.eq_ignore_ascii_case("all");
@@ -396,7 +396,7 @@ impl Core {
     }
 
     /// Whether a test wants this message lost.
-    pub(super) fn loses(&mut self, link: LinkId, body: &Body) -> bool {
+    pub(in crate::membership) fn loses(&mut self, link: LinkId, body: &Body) -> bool {
         let is_lost = self.faults.lose(body.kind_number());
         if is_lost {
             if let Some(kind) = Kind::from_number(body.kind_number()) {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use larder_base::limits::{KIB, MIB};
 
-use super::action::{Frame, Lane};
+use crate::membership::action::{Frame, Lane};
 
 /// Most bytes of control frames that wait on one link. A peer that leaves so many unread is not alive.
 pub const CONTROL_BYTES_MAX: usize = 16 * MIB;

@@ -5,11 +5,11 @@
 
 use larder_base::time::Millis;
 
-use super::action::LogLevel;
-use super::core::Core;
-use super::event::LinkId;
-use super::node::{Health, NodeKey, NodeRole};
 use crate::bus::{Address, Gossip, flags};
+use crate::membership::action::LogLevel;
+use crate::membership::core::Core;
+use crate::membership::event::LinkId;
+use crate::membership::node::{Health, NodeKey, NodeRole};
 use crate::node_id::NodeId;
 
 /// A gossiped time may be so far ahead of this clock, in milliseconds.
@@ -21,7 +21,7 @@ const FORGOTTEN_MAX: usize = 10_000;
 
 impl Core {
     /// The gossip of a member.
-    pub(super) fn gossip_received(&mut self, sender: NodeKey, gossip: &[Gossip]) {
+    pub(in crate::membership) fn gossip_received(&mut self, sender: NodeKey, gossip: &[Gossip]) {
         let votes = self.members.get(sender).is_some_and(|node| node.is_voter());
         let precise = self.ping_interval() >= GOSSIPED_PONG_MS_MIN && !self.pings_everybody();
         let (mut unknown, mut place) = (Vec::new(), 0);
@@ -106,13 +106,19 @@ impl Core {
     }
 
     /// Whether a handshake with this address is under way.
-    pub(super) fn is_greeting(&self, host: Address, bus_port: u16) -> bool {
+    pub(in crate::membership) fn is_greeting(&self, host: Address, bus_port: u16) -> bool {
         let mut nodes = self.members.others();
         nodes.any(|node| node.handshake && node.host == host && node.bus_port == bus_port)
     }
 
     /// Adds a node whose id is not known yet. It gets a random one until it answers.
-    pub(super) fn add_handshake(&mut self, host: Address, port: u16, bus_port: u16, meet: bool) {
+    pub(in crate::membership) fn add_handshake(
+        &mut self,
+        host: Address,
+        port: u16,
+        bus_port: u16,
+        meet: bool,
+    ) {
         let id = NodeId::random(&mut self.rng);
         let now = self.now;
         let Some(node) = self.members.add(id, now) else { return };
@@ -122,18 +128,18 @@ impl Core {
     }
 
     /// Handshakes that lead nowhere end after this time.
-    pub(super) fn handshake_ms(&self) -> i64 {
+    pub(in crate::membership) fn handshake_ms(&self) -> i64 {
         self.timeout().max(1000)
     }
 
     /// Whether a link has lasted long enough to be replaced by a new one.
-    pub(super) fn is_older_than_handshake(&self, id: LinkId) -> bool {
+    pub(in crate::membership) fn is_older_than_handshake(&self, id: LinkId) -> bool {
         let link = self.links.get(id);
         link.is_some_and(|link| self.since(link.created) > self.handshake_ms())
     }
 
     /// Removes a node and its links.
-    pub(super) fn remove_node(&mut self, key: NodeKey) {
+    pub(in crate::membership) fn remove_node(&mut self, key: NodeKey) {
         for id in self.links.find(|link| link.node == Some(key)) {
             self.close_link(id);
         }
@@ -141,12 +147,12 @@ impl Core {
         self.topology_changed();
     }
 
-    pub(super) fn is_forgotten(&self, id: NodeId) -> bool {
+    pub(in crate::membership) fn is_forgotten(&self, id: NodeId) -> bool {
         self.forgotten.get(&id).is_some_and(|until| *until > self.now)
     }
 
     /// Removes a node, and keeps others' gossip from bringing it back for a while.
-    pub(super) fn forget(&mut self, key: NodeKey, ms: i64) {
+    pub(in crate::membership) fn forget(&mut self, key: NodeKey, ms: i64) {
         let Some(id) = self.members.get(key).map(|node| node.id) else { return };
         let now = self.now;
         self.forgotten.retain(|_, until| *until > now);
@@ -162,7 +168,7 @@ impl Core {
     }
 
     /// Another node was told to forget this one.
-    pub(super) fn forget_on_request(&mut self, id: NodeId, secs: u64) {
+    pub(in crate::membership) fn forget_on_request(&mut self, id: NodeId, secs: u64) {
         let Some(key) = self.members.key_of(id) else { return };
         let me = &self.members.me;
         if key == me.key || me.primary() == Some(key) || self.is_readmitted(id) {

@@ -6,10 +6,10 @@
 
 use larder_base::time::Millis;
 
-use super::core::Core;
-use super::event::LinkId;
-use super::node::{Node, NodeKey};
 use crate::bus::{FailoverNotice, Kind, status};
+use crate::membership::core::Core;
+use crate::membership::event::LinkId;
+use crate::membership::node::{Node, NodeKey};
 use crate::node_id::NodeId;
 use crate::roster::flaws::{self, Flaw};
 use crate::routing::{ClusterState, DownReason};
@@ -49,7 +49,7 @@ impl Core {
     }
 
     /// A keeper that was forgotten still counts until the roster drops it.
-    pub(super) fn lease_quorum(&self) -> usize {
+    pub(in crate::membership) fn lease_quorum(&self) -> usize {
         let roster = self.keeping.agent.roster();
         roster.map_or_else(|| self.members.quorum(), |roster| roster.keepers.len() / 2 + 1)
     }
@@ -71,12 +71,12 @@ impl Core {
     }
 
     /// Whether every node is pinged several times per node timeout. In a large cluster gossip replaces most pings.
-    pub(super) fn pings_everybody(&self) -> bool {
+    pub(in crate::membership) fn pings_everybody(&self) -> bool {
         self.is_small() && self.ping_interval() <= self.timers().ping()
     }
 
     /// A node has answered, without an objection, a ping that was sent at `asked` or later.
-    pub(super) fn renew_lease(&mut self, key: NodeKey, asked: Millis) {
+    pub(in crate::membership) fn renew_lease(&mut self, key: NodeKey, asked: Millis) {
         let asked = self.availability.rejoining_since().map_or(asked, |since| asked.max(since));
         self.take_grant(key, asked);
         let Some(node) = self.members.get_linked_mut(key) else { return };
@@ -95,7 +95,7 @@ impl Core {
     }
 
     /// A shorter node timeout must not end the leases before the next pings are answered. No lease gets longer than it was.
-    pub(super) fn keep_leases(&mut self, old_timeout: i64) {
+    pub(in crate::membership) fn keep_leases(&mut self, old_timeout: i64) {
         let (now, shorter_by) = (self.now, (old_timeout - self.timeout()).max(0));
         for node in self.members.others_mut() {
             node.answered = node.answered.map(|at| at.saturating_add(shorter_by).min(now));
@@ -103,7 +103,7 @@ impl Core {
     }
 
     /// Whether a node's answers give no lease, because it may no longer regard this node as the primary.
-    pub(super) fn denies_lease(&self, node: &Node) -> bool {
+    pub(in crate::membership) fn denies_lease(&self, node: &Node) -> bool {
         let own = self.keeping.agent.stamp();
         let is_of_other_roster = node.stamp.number > own.number
             || node.stamp.number > 0 && node.stamp.founding != own.founding;
@@ -114,7 +114,7 @@ impl Core {
     }
 
     /// Whether a node has another roster with this one's number. Two can be chosen if a keeper starts from older files.
-    pub(super) fn has_rival_roster(&self, node: &Node) -> bool {
+    pub(in crate::membership) fn has_rival_roster(&self, node: &Node) -> bool {
         let (number, digest) = self.keeping.fingerprint;
         node.stamp == self.keeping.agent.stamp()
             && node.failover.is_some_and(|it| it.roster.0 == number && it.roster.1 != digest)
@@ -130,13 +130,13 @@ impl Core {
     }
 
     /// Whether the keepers end this primary's lease before they choose another, so that it need not stop for every candidate.
-    pub(super) fn is_fenced_by_keepers(&self) -> bool {
+    pub(in crate::membership) fn is_fenced_by_keepers(&self) -> bool {
         let knows_rule = |node: &Node| node.key == self.members.me.key || node.failover.is_some();
         self.own_keepers().next().is_some() && self.own_keepers().all(knows_rule)
     }
 
     /// Whether this primary's pings have been without an answer from a majority for a whole lease. It may still hear the keepers.
-    pub(super) fn lacks_majority(&self) -> bool {
+    pub(in crate::membership) fn lacks_majority(&self) -> bool {
         let answers = |node: &&Node| {
             node.key == self.members.me.key
                 || node.ping_sent.is_none_or(|at| self.since(at) <= self.ping_timers().lease())
@@ -146,7 +146,7 @@ impl Core {
     }
 
     /// Whether the keepers may choose another primary for this node's shard at any moment.
-    pub(super) fn has_proposed_successor(&self) -> bool {
+    pub(in crate::membership) fn has_proposed_successor(&self) -> bool {
         self.own_keepers().any(|node| match node.key == self.members.me.key {
             true => self.keeping.agent.deposes(node.id),
             false => withholds_lease(node) && self.is_in_contact(node),
@@ -154,7 +154,7 @@ impl Core {
     }
 
     /// Releases the lease while this primary writes nothing, and asks for a new one afterwards. Part of every event.
-    pub(super) fn review_release(&mut self) {
+    pub(in crate::membership) fn review_release(&mut self) {
         let is_released = self.own_keepers().next().is_some()
             && (self.is_paused_for_failover()
                 || self.is_resigning()
@@ -167,7 +167,7 @@ impl Core {
     }
 
     /// Hurries both sides along while a successor waits: a primary repeats its release, and a keeper asks for one.
-    pub(super) fn tick_lease(&mut self) {
+    pub(in crate::membership) fn tick_lease(&mut self) {
         let is_released = self.availability.has_released_lease;
         let agent = &self.keeping.agent;
         let deposed = agent.deposed().filter_map(|id| self.members.get(self.members.key_of(id)?));
@@ -181,7 +181,7 @@ impl Core {
     }
 
     /// Notes what a heartbeat means for the sender's lease from this node. It comes before the answer to a ping.
-    pub(super) fn note_grant(
+    pub(in crate::membership) fn note_grant(
         &mut self,
         link: LinkId,
         key: NodeKey,
@@ -202,7 +202,7 @@ impl Core {
     }
 
     /// The primaries for which a successor is proposed, and whose lease no longer rests on this node.
-    pub(super) fn ungranted_primaries(&self) -> Vec<NodeId> {
+    pub(in crate::membership) fn ungranted_primaries(&self) -> Vec<NodeId> {
         let node = |id| self.members.get(self.members.key_of(id)?);
         let deposed = self.keeping.agent.deposed();
         deposed.filter(|id| node(*id).is_none_or(|node| self.has_grant_ended(node))).collect()

@@ -14,10 +14,10 @@
 
 use larder_base::time::Millis;
 
-use super::core::Core;
-use super::event::LinkId;
-use super::node::{Node, NodeKey};
 use crate::bus::{Kind, status};
+use crate::membership::core::Core;
+use crate::membership::event::LinkId;
+use crate::membership::node::{Node, NodeKey};
 use crate::timers::{CRASH_MS, SHORT_LEASE_MS};
 
 /// A replica that lost its stream earlier than this before the crash was not in sync.
@@ -30,7 +30,7 @@ impl Core {
     ///
     /// A primary with `appendfsync always` does not, because it may restart with writes that no replica has. No-loss mode has leases of its own.
     /// In a large cluster, the replicas' reports would delay the many elections after the loss of a zone.
-    pub(super) fn offers_short_lease(&self) -> bool {
+    pub(in crate::membership) fn offers_short_lease(&self) -> bool {
         let saves_time = self.ended_from(Millis(0)) > Millis(CRASH_MS);
         saves_time
             && self.timeout() <= TIMEOUT_MS_MAX
@@ -41,12 +41,12 @@ impl Core {
 
     /// Whether this node announces the short lease. While a replica lags, an AOF may have writes that
     /// a failover would discard. The node still obeys the lease then, because the news takes time.
-    pub(super) fn allows_quick_failover(&self) -> bool {
+    pub(in crate::membership) fn allows_quick_failover(&self) -> bool {
         self.offers_short_lease() && (!self.data.has_aof || self.data.replicas_keep_up)
     }
 
     /// Whether the short lease is in force: a replica may be reporting the crash of this node.
-    pub(super) fn is_on_short_lease(&self) -> bool {
+    pub(in crate::membership) fn is_on_short_lease(&self) -> bool {
         self.offers_short_lease()
             && self.members.me.owns_slots()
             && self.members.others().any(|node| node.lost_as_replica)
@@ -64,13 +64,13 @@ impl Core {
     }
 
     /// When the short lease from a voter ends.
-    pub(super) fn short_lease_from(voter: &Node) -> Millis {
+    pub(in crate::membership) fn short_lease_from(voter: &Node) -> Millis {
         let Some((first, _)) = voter.links_lost else { return Millis::MAX };
         first.saturating_add(SHORT_LEASE_MS).min(voter.refused.unwrap_or(Millis::MAX))
     }
 
     /// The peer has closed a link in order.
-    pub(super) fn link_ended(&mut self, id: LinkId) {
+    pub(in crate::membership) fn link_ended(&mut self, id: LinkId) {
         let link = self.links.get(id).map(|link| (link.node, link.created));
         self.link_closed(id);
         let Some((Some(key), created)) = link else { return };
@@ -84,7 +84,7 @@ impl Core {
     }
 
     /// The loss of an inbound link leads to no ping by itself, and only an answer restores the full lease.
-    pub(super) fn ping_after_lost_links(&mut self, due: &[NodeKey]) {
+    pub(in crate::membership) fn ping_after_lost_links(&mut self, due: &[NodeKey]) {
         let is_unasked = |node: &Node| node.links_lost.is_some() && node.ping_sent.is_none();
         for key in due {
             if self.offers_short_lease() && self.members.get(*key).is_some_and(is_unasked) {
@@ -94,7 +94,7 @@ impl Core {
     }
 
     /// Whether this replica reports the crash of its primary.
-    pub(super) fn sees_crash(&self, primary: &Node) -> bool {
+    pub(in crate::membership) fn sees_crash(&self, primary: &Node) -> bool {
         let moments = primary.hung_up.zip(self.following.stream_lost);
         looks_crashed(primary)
             && !self.lag.is_too_long
@@ -102,7 +102,7 @@ impl Core {
     }
 
     /// After which moment a primary is suspected, if all signs of a crash are there.
-    pub(super) fn crashed_from(&self, primary: &Node) -> Option<Millis> {
+    pub(in crate::membership) fn crashed_from(&self, primary: &Node) -> Option<Millis> {
         let refused = primary.refused.filter(|_| looks_crashed(primary))?;
         let replicas = || self.members.replicas_of(primary.key).filter(|node| is_running(node));
         let lacks_stream = |node: &Node| match node.key == self.members.me.key {
@@ -119,7 +119,7 @@ impl Core {
     }
 
     /// Whether all replicas of this shard have reported the crash, and with it their final offsets.
-    pub(super) fn are_offsets_final(&self) -> bool {
+    pub(in crate::membership) fn are_offsets_final(&self) -> bool {
         saw_crash(&self.members.me) && self.rivals().filter(|node| is_running(node)).all(saw_crash)
     }
 }
