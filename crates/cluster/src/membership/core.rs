@@ -13,7 +13,7 @@ use super::election::manual_failover::{Handover, ManualFailover};
 use super::election::voting::{Abstention, Election};
 use super::event::{Command, DataReport, Event, LinkId};
 use super::joining::state::Upkeep;
-use super::keeping::{Keeping, Loading, Revival};
+use super::keepers::state::{Keeping, Loading, Revival};
 use super::members::Members;
 use super::node::NodeKey;
 use super::output::Output;

@@ -23,7 +23,6 @@
 //! Queries (CLUSTER NODES, SLOTS, ...) are answered at once by `core.query(now, query)`.
 
 mod action;
-mod authority;
 mod commands;
 mod core;
 mod detection;
@@ -33,7 +32,6 @@ mod held_settings;
 mod invariants;
 mod joining;
 mod keepers;
-mod keeping;
 mod members;
 mod node;
 mod output;
@@ -42,7 +40,6 @@ mod publish;
 mod queries;
 mod query;
 mod receive;
-mod rescue;
 mod restart;
 mod services;
 mod settings;
@@ -58,7 +55,7 @@ pub use event::{
     Command, DataReport, Event, FailoverKind, Fault, LinkId, ShutdownStep, SlotChange,
 };
 pub use held_settings::SettingsPeer;
-pub use keeping::RosterStatus;
+pub use keepers::state::RosterStatus;
 pub use query::{Asker, Query, Value};
 pub use restart::primary_restart::NotReady;
 pub use restart::sync_check::SyncRefusal;

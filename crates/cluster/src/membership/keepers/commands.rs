@@ -3,13 +3,13 @@
 
 use larder_base::Slot;
 
+use super::authority::Authority;
+use super::state::{Pending, not_in_transaction};
 use crate::bus::{Kind, status};
 use crate::membership::action::{Action, CommandError};
-use crate::membership::authority::Authority;
 use crate::membership::commands::{Reply, fail, ok};
 use crate::membership::core::Core;
 use crate::membership::event::{Command, FailoverKind, SlotChange};
-use crate::membership::keeping::{Pending, not_in_transaction};
 use crate::membership::node::Node;
 use crate::node_id::NodeId;
 use crate::roster::{Draft, Entry, KEEPERS_MIN, Mode, Objection, Request};

@@ -12,7 +12,7 @@ use larder_base::time::Millis;
 use crate::bus::{Header, status};
 use crate::membership::action::Action;
 use crate::membership::core::{Core, Start};
-use crate::membership::keeping::Loading;
+use crate::membership::keepers::state::Loading;
 use crate::membership::node::{Node, NodeKey};
 use crate::membership::settings::Settings;
 use crate::nodes_conf::NodesConf;

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use larder_base::time::Millis;
 
-use super::action::CommandError;
-use super::event::Command;
 use crate::SlotSet;
+use crate::membership::action::CommandError;
+use crate::membership::event::Command;
 use crate::node_id::NodeId;
 use crate::replication::Version;
 use crate::roster::{Agent, Facts, Mode, Orders, Request, Roster};
 
 #[derive(Clone, Debug)]
-pub(super) struct Keeping {
+pub(in crate::membership) struct Keeping {
     pub agent: Agent,
     /// The roster that roles and slots were last taken from.
     pub applied: Option<Arc<Roster>>,
@@ -33,7 +33,7 @@ pub(super) struct Keeping {
 
 /// What the module `loading` remembers.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Loading {
+pub(in crate::membership) struct Loading {
     /// The first version that this node has heard from its primary.
     pub primary_version: Option<Version>,
     pub has_stopped: bool,
@@ -41,7 +41,7 @@ pub(super) struct Loading {
 
 /// A command that waits for the keepers.
 #[derive(Clone, Debug)]
-pub(super) struct Pending {
+pub(in crate::membership) struct Pending {
     pub ticket: u64,
     pub command: Command,
     pub since: Millis,
@@ -74,7 +74,7 @@ impl Keeping {
 }
 
 /// The agent of a node that has no roster yet.
-pub(super) fn idle_agent(me: NodeId, now: Millis, seed: u64) -> Agent {
+pub(in crate::membership) fn idle_agent(me: NodeId, now: Millis, seed: u64) -> Agent {
     let facts = Facts {
         now,
         timeout_ms: 1,
@@ -92,7 +92,7 @@ pub(super) fn idle_agent(me: NodeId, now: Millis, seed: u64) -> Agent {
     Agent::new(me, None, None, facts, seed)
 }
 
-pub(super) fn not_in_transaction() -> CommandError {
+pub(in crate::membership) fn not_in_transaction() -> CommandError {
     CommandError(
         "This command needs a decision of the keepers, so it cannot run in a transaction"
             .to_owned(),
@@ -116,7 +116,7 @@ pub struct RosterStatus {
 
 /// What `shard_restart` remembers.
 #[derive(Clone, Debug)]
-pub(super) struct Revival {
+pub(in crate::membership) struct Revival {
     /// When this process started.
     pub started: Millis,
     /// On a keeper: the nodes that have their shard's data, and when that was last seen.

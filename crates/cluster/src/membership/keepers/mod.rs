@@ -5,16 +5,19 @@
 //! a replica that moves takes a new life.
 
 mod applying;
+pub(super) mod authority;
 mod commands;
 mod imports;
-mod upkeep;
+mod maintenance;
+pub(super) mod majority_loss;
+pub(super) mod state;
 
 use std::sync::Arc;
 
 use super::action::{Action, Frame, Lane, LogLevel};
 use super::core::Core;
 use super::event::LinkId;
-use super::keeping::{RosterStatus, idle_agent};
+use super::keepers::state::{RosterStatus, idle_agent};
 use super::node::NodeKey;
 use super::query::Value;
 use crate::bus::{self, Body, ExtensionSet, Header, status};

@@ -2,17 +2,17 @@
 //! missing nodes can have chosen. Those nodes stay members, so they learn of it when they return. The node that made the rescue
 //! then switches the keepers on again, and no-loss mode if that was on.
 
-use super::action::LogLevel;
 use super::authority::Authority;
-use super::commands::{Reply, fail, ok};
-use super::core::Core;
-use super::node::Node;
 use crate::bus::status;
+use crate::membership::action::LogLevel;
+use crate::membership::commands::{Reply, fail, ok};
+use crate::membership::core::Core;
+use crate::membership::node::Node;
 use crate::roster::Mode;
 
 impl Core {
     /// CLUSTER KEEPERS ACCEPT-LOSS.
-    pub(super) fn abandon_keepers(&mut self) -> Reply {
+    pub(in crate::membership) fn abandon_keepers(&mut self) -> Reply {
         let Some(roster) = self.keeping.agent.roster() else { return fail("Keepers are off") };
         let answers = |node: &&Node| {
             node.key == self.members.me.key || (node.is_ok() && self.is_in_contact(node))
@@ -30,7 +30,7 @@ impl Core {
     }
 
     /// Takes the next step back to the mode from before a rescue.
-    pub(super) fn review_rescue(&mut self) {
+    pub(in crate::membership) fn review_rescue(&mut self) {
         let Some(mode) = self.keeping.rescued_mode else { return };
         match (self.authority(), self.keeping.agent.roster().map(|roster| roster.mode)) {
             (Authority::Votes, _) if !self.is_busy() && self.have_all_returned() => {
@@ -52,7 +52,7 @@ impl Core {
         }
     }
 
-    pub(super) fn end_rescue(&mut self) {
+    pub(in crate::membership) fn end_rescue(&mut self) {
         if self.keeping.rescued_mode.take().is_some() {
             self.save_soon();
         }

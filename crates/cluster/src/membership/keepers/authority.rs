@@ -1,15 +1,15 @@
 //! The authority for roles and slots: the primaries' votes and claims, or the keepers' roster. The rest of the core asks
 //! here wherever the two differ.
 
-use super::commands::Reply;
-use super::core::Core;
-use super::event::Command;
-use super::keeping::not_in_transaction;
-use super::node::Node;
+use super::state::not_in_transaction;
 use crate::bus::Header;
+use crate::membership::commands::Reply;
+use crate::membership::core::Core;
+use crate::membership::event::Command;
+use crate::membership::node::Node;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Authority {
+pub(in crate::membership) enum Authority {
     Votes,
     /// Keepers are being switched on. Nothing changes until that has succeeded or failed.
     Nobody,
@@ -17,7 +17,7 @@ pub(super) enum Authority {
 }
 
 impl Core {
-    pub(super) fn authority(&self) -> Authority {
+    pub(in crate::membership) fn authority(&self) -> Authority {
         match self.keeping.agent.roster() {
             Some(_) => Authority::Roster,
             None if self.keeping.agent.founder().is_some() => Authority::Nobody,
@@ -39,22 +39,22 @@ impl Core {
     }
 
     /// Whether the claims, corrections and votes in a message count. Those of a node that still goes by a roster may be old.
-    pub(super) fn heeds_claims(&self, header: &Header) -> bool {
+    pub(in crate::membership) fn heeds_claims(&self, header: &Header) -> bool {
         self.authority() == Authority::Votes && !header.roster.is_active
     }
 
     /// Whether a node is a primary whatever it says itself.
-    pub(super) fn is_appointed(&self, node: &Node) -> bool {
+    pub(in crate::membership) fn is_appointed(&self, node: &Node) -> bool {
         self.keeping.agent.roster().is_some_and(|roster| roster.led_by(node.id).is_some())
     }
 
     /// Whether the replicas of this shard find their next primary by rank and election.
-    pub(super) fn holds_elections(&self) -> bool {
+    pub(in crate::membership) fn holds_elections(&self) -> bool {
         self.authority() != Authority::Nobody && !self.is_guarded()
     }
 
     /// Looks after the imports when anything may have changed.
-    pub(super) fn review_imports(&mut self) {
+    pub(in crate::membership) fn review_imports(&mut self) {
         match self.authority() {
             Authority::Votes => self.review_imports_by_claims(),
             Authority::Nobody => {}
@@ -63,7 +63,7 @@ impl Core {
     }
 
     /// Runs a command that must be answered at once.
-    pub(super) fn execute_at_once(&mut self, command: Command) -> Reply {
+    pub(in crate::membership) fn execute_at_once(&mut self, command: Command) -> Reply {
         if let Command::Keepers(_) | Command::AbandonKeepers | Command::NoLoss(_) = command {
             return Err(not_in_transaction());
         }
