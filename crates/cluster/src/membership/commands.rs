@@ -206,7 +206,7 @@ impl Core {
     fn become_empty_primary(&mut self) {
         let was_replica = self.members.me.is_replica();
         self.end_manual_failover();
-        self.election = None;
+        self.election.abandon();
         self.begin_following(Some(0));
         self.members.me.role = NodeRole::Primary;
         if was_replica {
@@ -217,7 +217,7 @@ impl Core {
         self.members.release_slots(self.members.me.key);
         self.members.migrating.clear();
         self.members.importing.clear();
-        self.imports.clear();
+        self.slots.forget_imports();
         self.save_now();
         self.topology_changed();
     }
@@ -229,7 +229,8 @@ impl Core {
         self.members.rename(self.members.me.key, id);
         self.members.me.about.shard_id = Some(NodeId::random(&mut self.rng));
         self.members.me.config_epoch = 0;
-        (self.current_epoch, self.last_vote_epoch) = (0, 0);
+        self.current_epoch = 0;
+        self.election.forget_vote();
         self.log(LogLevel::Notice, format!("Node hard reset, now I'm {id}"));
         self.log(LogLevel::Debug, format!("The old id was {old}"));
     }

@@ -1,29 +1,22 @@
 //! The state machine: its state, its entry points, and the order in which its actions leave.
 
-use std::collections::BTreeMap;
-
 use larder_base::time::Millis;
-use larder_base::{Rng, Slot};
+use larder_base::{DatabaseSet, Rng};
 
 use super::action::{Action, CommandError, LogLevel};
-use super::detection::availability::Availability;
-use super::detection::debug_faults::Faults;
+use super::detection::Detection;
 use super::detection::links::Links;
-use super::election::manual_failover::{Handover, ManualFailover};
-use super::election::voting::{Abstention, Election};
-use super::event::{Command, DataReport, Event, LinkId};
-use super::joining::state::Upkeep;
-use super::keepers::state::{Keeping, Loading, Revival};
+use super::election::Elections;
+use super::event::{Command, DataReport, Event};
+use super::joining::Joining;
+use super::keepers::state::Keepers;
 use super::members::Members;
-use super::node::NodeKey;
 use super::output::Output;
-use super::restart::sync_check::{Following, Lag};
+use super::restart::Restart;
 use super::settings::Settings;
-use super::slots::departed::Departed;
-use super::slots::import_state::Import;
+use super::slots::Slots;
 use super::stats::Stats;
-use crate::SlotSet;
-use crate::bus::{Address, Decoded};
+use crate::bus::Address;
 use crate::node_id::NodeId;
 use crate::nodes_conf::{ConfError, NodesConf};
 use crate::timers::Timers;
@@ -41,35 +34,6 @@ pub struct Start {
     pub nonce_key: [u8; 32],
 }
 
-/// Slots that a node took for its own since it started alone with keys of them. It may be a replica that has lost its nodes.conf.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Presumed {
-    /// Since when it serves some that another node claims without an epoch, too.
-    pub contested: Option<Millis>,
-}
-
-/// What `disk` remembers.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Disk {
-    /// When a fault was last reported.
-    pub faulty_at: Option<Millis>,
-    /// For how many ticks in a row a fault has been reported.
-    pub faulty_ticks: u32,
-    /// When this primary asked a replica to take over because of it.
-    pub asked_at: Option<Millis>,
-}
-
-/// What has arrived while nodes.conf was being saved: see `during_save`.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Deferred {
-    pub events: Vec<Event>,
-    pub messages: Vec<(LinkId, Decoded)>,
-    /// The size of the messages, including those that were dropped.
-    pub bytes: usize,
-    /// They are being processed, after later pings have been answered.
-    pub is_replaying: bool,
-}
-
 /// A node's part in the cluster. See [the module](super) for how to drive it.
 #[derive(Clone, Debug)]
 pub struct Core {
@@ -81,58 +45,22 @@ pub struct Core {
     pub(super) data: DataReport,
     /// Greatest epoch seen anywhere.
     pub(super) current_epoch: u64,
-    /// Epoch of the last vote given.
-    pub(super) last_vote_epoch: u64,
-    /// Forgotten nodes, and until when they are not added again.
-    pub(super) forgotten: BTreeMap<NodeId, Millis>,
-    /// Slots on their way here that their source has given up while nobody claims them, and since when.
-    pub(super) abandoned: BTreeMap<Slot, Millis>,
-    /// On a replica: importing slots that SETSLOT NODE has given to its primary.
-    pub(super) promised: SlotSet,
-    /// Slots that come here, or to this replica's primary, whole.
-    pub(super) imports: Vec<Import>,
-    /// Slots that the targets of moves may request now, by target.
-    pub(super) granted: Vec<(NodeId, SlotSet)>,
-    /// Slots that have left this shard, while their keys may still be here.
-    pub(super) departed: Departed,
     /// The unsharded databases, which the core only records in nodes.conf.
-    pub(super) unsharded: larder_base::DatabaseSet,
-    /// Set if nothing but its keys says that this node owns its slots.
-    pub(super) presumed: Option<Presumed>,
-    pub(super) election: Option<Election>,
-    /// Elections that were lost in a row.
-    pub(super) lost_elections: u32,
-    /// With keepers: since when this replica wants to replace its primary.
-    pub(super) candidate_since: Option<Millis>,
-    /// Why this replica does not stand for election, and when that was logged.
-    pub(super) abstained: Option<(Abstention, Millis)>,
-    pub(super) manual: ManualFailover,
-    /// The server is shutting down or loading, and so takes no role.
-    pub(super) ending: bool,
-    pub(super) handover: Option<Handover>,
-    pub(super) following: Following,
-    pub(super) lag: Lag,
-    pub(super) availability: Availability,
+    pub(super) unsharded: DatabaseSet,
     pub(super) stats: Stats,
-    pub(super) faults: Faults,
     pub(super) output: Output,
     pub(super) ticks: u64,
     pub(super) last_tick: Millis,
     /// Node timeout and time between pings by which the turns of the nodes are reckoned.
     pub(super) turns_by: (i64, i64),
-    /// Nodes are suspected that the others were not told of.
-    pub(super) untold_suspicions: bool,
-    /// When they were last told of any.
-    pub(super) told_suspicions: Option<Millis>,
-    /// Primaries without replicas, and since when.
-    pub(super) orphans: BTreeMap<NodeKey, Millis>,
-    pub(super) upkeep: Upkeep,
-    pub(super) keeping: Keeping,
-    pub(super) disk: Disk,
-    pub(super) deferred: Deferred,
-    pub(super) revival: Revival,
-    /// Set if this core only votes, while the data is being loaded.
-    pub(super) loading: Option<Loading>,
+
+    // Each subject changes its own state. The others can only call its methods.
+    pub(super) detection: Detection,
+    pub(super) election: Elections,
+    pub(super) restart: Restart,
+    pub(super) slots: Slots,
+    pub(super) joining: Joining,
+    pub(super) keepers: Keepers,
 }
 
 impl Core {
@@ -162,40 +90,18 @@ impl Core {
             links: Links::default(),
             data: start.data,
             current_epoch: 0,
-            last_vote_epoch: 0,
-            forgotten: BTreeMap::new(),
-            abandoned: BTreeMap::new(),
-            promised: SlotSet::new(),
-            imports: Vec::new(),
-            granted: Vec::new(),
-            departed: Departed::default(),
-            unsharded: larder_base::DatabaseSet::EMPTY,
-            presumed: None,
-            election: None,
-            lost_elections: 0,
-            candidate_since: None,
-            abstained: None,
-            manual: ManualFailover::default(),
-            ending: is_loading,
-            handover: None,
-            following: Following::default(),
-            lag: Lag::default(),
-            availability: Availability::new(now),
+            unsharded: DatabaseSet::EMPTY,
             stats: Stats::default(),
-            faults: Faults::default(),
             output: Output::default(),
             ticks: 0,
             last_tick: now,
             turns_by: (0, 0),
-            untold_suspicions: false,
-            told_suspicions: None,
-            orphans: BTreeMap::new(),
-            upkeep: Upkeep::new(start.nonce_key),
-            keeping: Keeping::new(my_id, now),
-            disk: Disk::default(),
-            deferred: Deferred::default(),
-            revival: Revival::new(now),
-            loading: is_loading.then(Loading::default),
+            detection: Detection::new(now),
+            election: Elections::new(is_loading),
+            restart: Restart::new(now, is_loading),
+            slots: Slots::default(),
+            joining: Joining::new(start.nonce_key),
+            keepers: Keepers::new(my_id, now),
         };
         let grant = conf.as_ref().and_then(|conf| conf.grant_ms);
         core.resume_grants(grant.map(|ms| Timers::new(ms).grant()));
@@ -216,8 +122,8 @@ impl Core {
         }
         core.claim_slots_of_own_keys();
         let is_alone = core.members.others().next().is_none();
-        core.presumed = (is_alone && core.members.me.owns_slots()).then(Presumed::default);
-        core.lag.was_primary = core.members.me.owns_slots();
+        core.slots.set_presumed(is_alone && core.members.me.owns_slots());
+        core.election.set_was_primary(core.members.me.owns_slots());
         core.begin_recovery();
         core.resume_following();
         core.settle();
@@ -271,7 +177,7 @@ impl Core {
             Event::SendSettings { to, bytes } => self.send_settings(to, bytes),
             Event::ResetStats => self.stats = Stats::default(),
             Event::Fault(fault) => self.begin_fault(&fault),
-            Event::Report(report) => self.keeping.agent.take_report(self.now, &report),
+            Event::Report(report) => self.keepers.take_report(self.now, &report),
             Event::Command { ticket, command } => self.take_command(ticket, command),
         }
         self.settle();
@@ -298,8 +204,8 @@ impl Core {
     #[must_use]
     pub fn next_tick(&self) -> Millis {
         let regular = self.last_tick.saturating_add(super::TICK_MS.cast_signed());
-        let election = self.election.as_ref().map(|election| election.next_step);
-        let next = [election, self.next_suspicion(), self.keeping.agent.next_step()]
+        let election = self.election.next_step();
+        let next = [election, self.next_suspicion(), self.keepers.agent().next_step()]
             .into_iter()
             .flatten()
             .fold(regular, Millis::min);

@@ -9,15 +9,15 @@ use crate::routing::ClusterState;
 impl Core {
     /// Part of every event, after the state has been derived.
     pub(super) fn check_invariants(&self) {
-        let is_serving = self.availability.state == ClusterState::Ok;
+        let is_serving = self.detection.state() == ClusterState::Ok;
         assert!(!(is_serving && self.is_removed_here()), "a removed node serves nothing");
         if !is_serving || !self.members.me.owns_slots() {
             return;
         }
         assert!(!self.is_cut_off(), "a primary serves only after a majority has confirmed it");
         assert!(!self.has_lost_data(), "a primary that has lost data serves nothing");
-        if self.availability.has_released_lease && !self.is_resigning() {
-            let pause = self.manual.paused_until().unwrap_or(Millis(i64::MIN));
+        if self.detection.has_released_lease() && !self.is_resigning() {
+            let pause = self.election.manual().paused_until().unwrap_or(Millis(i64::MIN));
             assert!(self.deadline() <= pause, "a primary without its lease writes nothing");
         }
     }

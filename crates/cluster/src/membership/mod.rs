@@ -1,6 +1,21 @@
 //! Membership of a cluster, failure detection, slot ownership and failover, as one state machine without I/O. It speaks the
 //! bus protocol of Redis 7 and Valkey 8/9, and real nodes of both are fellow members.
 //!
+//! # Subjects
+//!
+//! | Folder | Question |
+//! |---|---|
+//! | `detection` | Which nodes are alive, and may this one serve? |
+//! | `election` | Which replica takes the place of its primary, and when? |
+//! | `restart` | Whose data is current after a restart? |
+//! | `slots` | Which shard owns a slot, and how does it move? |
+//! | `joining` | Which nodes are members, and which shard does each serve? |
+//! | `keepers` | What does the roster decide, while keepers are on? |
+//!
+//! Each keeps its state in private fields, and lists its states at its head. The files beside these folders are the interface
+//! (`event`, `action`, `query`), the table of nodes that all subjects share (`members`), and the code that calls the subjects in order
+//! (`core`, `tick`, `receive`, `commands`, `output`).
+//!
 //! # How to drive the core
 //!
 //! 1. Load the data first. Then make the core with the text of nodes.conf (if there is one), the options, a first

@@ -267,7 +267,7 @@ impl Core {
 
     fn routing_table(&self, shown: Vec<(usize, Arc<RoutingNode>)>) -> RoutingTable {
         let mut table = RoutingTable::empty();
-        table.state = self.availability.state;
+        table.state = self.detection.state();
         let mut indexes = vec![NOBODY; self.members.len()];
         let index_of = |indexes: &[u16], key: NodeKey| {
             self.members.place(key).and_then(|place| indexes.get(place)).copied()
@@ -291,11 +291,11 @@ impl Core {
         };
         table.migrating = open(&self.members.migrating);
         table.importing = open(&self.members.importing);
-        table.imports = self.imports.iter().map(|import| import.about.clone()).collect();
-        table.departed = self.departed.slots.clone();
-        table.has_left = self.upkeep.removals.has_left;
+        table.imports = self.slots.imports().iter().map(|import| import.about.clone()).collect();
+        table.departed = self.slots.departed().clone();
+        table.has_left = self.joining.has_left();
         table.shards = self.members.all().filter(|node| node.owns_slots()).count();
-        table.frozen = self.keeping.frozen.clone();
+        table.frozen = self.keepers.frozen().clone();
         match me.primary().and_then(|key| self.members.get(key)) {
             Some(primary) => table.role = Role::Replica { primary: primary.id },
             None => table.own_slots = me.slots.clone(),

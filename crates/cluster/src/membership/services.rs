@@ -94,7 +94,7 @@ impl Core {
                 && self.data.has_unreplicated_writes
                 && self.data.has_aof
                 && self.data.disk_fault_ms.is_none(),
-            took_over_behind: self.members.me.owns_slots() && self.lag.was_behind,
+            took_over_behind: self.members.me.owns_slots() && self.election.was_behind(),
             saw_crash: primary.is_some_and(|it| self.sees_crash(it)),
         };
         let before = self.members.me.services.replace(notice);
@@ -131,10 +131,10 @@ impl Core {
             can_vote: !self.data.cannot_save && (!self.has_bad_disk() || self.data.is_disk_full),
             was_in_sync: self.has_keepers() && self.was_in_sync(),
             lacks_majority: self.lacks_majority() && !flaws::has(Flaw::LostMajorityIsNotReported),
-            has_released_lease: self.availability.has_released_lease,
+            has_released_lease: self.detection.has_released_lease(),
             withholds_lease: false,
-            roster: self.keeping.fingerprint,
-            grant_ms: NonZeroU64::new(self.availability.grants.stated.unsigned_abs()),
+            roster: self.keepers.fingerprint(),
+            grant_ms: NonZeroU64::new(self.detection.stated_grant_ms()),
         }
     }
 
@@ -193,7 +193,7 @@ impl Core {
     fn is_current(&self, primary: &Node) -> bool {
         let is_last_state = !self.is_linked(primary) && self.data.offset > 0;
         self.has_synced()
-            && !self.lag.is_too_long
+            && !self.election.lags_too_long()
             && primary.health != Health::Suspected
             && (self.data.primary_link_up || is_last_state)
     }

@@ -179,7 +179,7 @@ impl Core {
         for key in due.map(|node| node.key).collect::<Vec<_>>() {
             self.send_ping(key, Kind::Ping);
         }
-        if self.ticks.is_multiple_of(10) && !self.faults.no_random_pings {
+        if self.ticks.is_multiple_of(10) && self.detection.sends_random_pings() {
             self.ping_random_node();
         }
     }

@@ -9,7 +9,6 @@ use crate::bus::{Gossip, Kind, flags, status};
 use crate::membership::action::LogLevel;
 use crate::membership::core::Core;
 use crate::membership::node::{Health, Node, NodeKey};
-use crate::replication::Version;
 use crate::routing::{ClusterState, DownReason};
 
 /// A replica that does not answer holds its primary's return up for the node timeout, within these bounds.
@@ -33,8 +32,6 @@ pub(in crate::membership) struct Availability {
     pub has_released_lease: bool,
     /// When this node last served as a primary.
     pub served_at: Option<Millis>,
-    /// Set as long as this node is the primary that it was at its start.
-    pub recovery: Option<Recovery>,
     pub grants: Grants,
 }
 
@@ -51,31 +48,6 @@ pub(in crate::membership) struct Grants {
     pub shortest: i64,
 }
 
-/// What a primary started with, and how far it has compared that with its replicas.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::membership) struct Recovery {
-    /// The offset of the loaded data.
-    pub offset: u64,
-    pub version: Option<Version>,
-    /// It loaded no key of its slots.
-    pub empty: bool,
-    pub started: Millis,
-    pub stage: RecoveryStage,
-    /// Replicas that report no status are still expected to take over.
-    pub trusts_other_kinds: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::membership) enum RecoveryStage {
-    Checking,
-    Resigning {
-        since: Millis,
-        /// When it last reported its own failure.
-        reported: Option<Millis>,
-    },
-    Done,
-}
-
 impl Availability {
     pub fn new(now: Millis) -> Availability {
         Availability {
@@ -85,7 +57,6 @@ impl Availability {
             in_minority: false,
             has_released_lease: false,
             served_at: None,
-            recovery: None,
             grants: Grants::default(),
         }
     }
@@ -98,7 +69,7 @@ impl Availability {
 impl Core {
     /// Others may be replacing this primary: it asks them before it goes on.
     pub(in crate::membership) fn doubt_own_role(&mut self) {
-        let reason = self.availability.rejoining.map(|(_, reason)| reason);
+        let reason = self.detection.availability.rejoining.map(|(_, reason)| reason);
         // Every voter may report the failure. Asking again is needed only if an answer has been counted.
         let is_asking = reason.is_some() && self.members.overview().heard_voters == 0;
         if self.members.me.owns_slots() && !is_asking {
@@ -107,16 +78,16 @@ impl Core {
     }
 
     pub(in crate::membership) const fn is_in_minority(&self) -> bool {
-        self.availability.in_minority
+        self.detection.availability.in_minority
     }
 
     /// Whether most of the primaries with slots do not answer, or did not until a moment ago.
     pub(in crate::membership) const fn is_cut_off(&self) -> bool {
-        self.availability.in_minority || self.availability.rejoining.is_some()
+        self.detection.availability.in_minority || self.detection.availability.rejoining.is_some()
     }
 
     pub(in crate::membership) fn is_serving(&self) -> bool {
-        self.availability.state == ClusterState::Ok
+        self.detection.availability.state == ClusterState::Ok
     }
 
     /// Sees whether this process itself did not run for a while.
@@ -137,13 +108,13 @@ impl Core {
 
     /// Asks all nodes again. A node that is already asking keeps its reason.
     pub(in crate::membership) fn rejoin_for(&mut self, reason: DownReason) {
-        self.rejoin(self.availability.rejoining.map_or(reason, |(_, earlier)| earlier));
+        self.rejoin(self.detection.availability.rejoining.map_or(reason, |(_, earlier)| earlier));
     }
 
     /// Asks everybody anew.
     pub(in crate::membership) fn rejoin(&mut self, reason: DownReason) {
-        self.availability.majority_since = None;
-        self.availability.rejoining = Some((self.now, reason));
+        self.detection.availability.majority_since = None;
+        self.detection.availability.rejoining = Some((self.now, reason));
         for node in self.members.others_mut() {
             node.heard = false;
         }
@@ -159,17 +130,17 @@ impl Core {
     /// A ping that was never answered would make all later answers on its link seem too old. So links are renewed on which the
     /// awaited answer does not come.
     pub(in crate::membership) fn renew_unanswered_links(&mut self) {
-        let rejoining = self.availability.rejoining.map(|(since, _)| since);
+        let rejoining = self.detection.availability.rejoining.map(|(since, _)| since);
         let primary = self.members.me.primary();
         let is_late = |asked: Millis| self.since(asked) > self.timeout() / 2;
-        if !rejoining.is_some_and(is_late) && !self.following.doubted.is_some_and(is_late) {
+        if !rejoining.is_some_and(is_late) && !self.restart.primary_doubted().is_some_and(is_late) {
             return;
         }
         let unanswered = self.members.others().filter_map(|node| {
             let id = node.outbound?;
             let link = self.links.get(id)?;
             let asked = if primary == Some(node.key) {
-                self.following.doubted
+                self.restart.primary_doubted()
             } else {
                 rejoining.filter(|_| link.answers <= link.old_answers)
             }?;
@@ -184,19 +155,19 @@ impl Core {
     fn is_confirmed(&mut self) -> bool {
         let heard = self.members.overview().heard_voters + usize::from(self.members.me.is_voter());
         if heard < self.lease_quorum() {
-            self.availability.majority_since = None;
+            self.detection.availability.majority_since = None;
             return false;
         }
         // Replicas get their time from now on: they may have been out of reach together with the majority.
-        let since = *self.availability.majority_since.get_or_insert(self.now);
+        let since = *self.detection.availability.majority_since.get_or_insert(self.now);
         let waited = self.since(since);
-        let recovery = self.availability.recovery.filter(|_| self.is_recovering());
+        let restarted = self.restart.recovery_began().filter(|_| self.is_recovering());
         // A replica that cannot reach the keepers would stay a candidate for ever.
         let defers = waited <= self.recovery_wait_ms() || !self.is_fenced_by_keepers();
         let replicas_agree = self.other_copies().all(|node| {
             !(defers && self.may_take_over(node) && self.is_in_contact(node))
-                && match &recovery {
-                    Some(recovery) => self.is_checked(node, recovery, waited),
+                && match restarted {
+                    Some(restarted) => self.is_checked(node, restarted, waited),
                     None => node.heard || waited > self.replica_wait_ms(),
                 }
         });
@@ -204,7 +175,7 @@ impl Core {
         let has_reported =
             |node: &Node| node.offset.is_some() || (!node.is_ok() && waited > FAILED_NODE_MS);
         replicas_agree
-            && (!recovery.is_some_and(|recovery| recovery.empty)
+            && (!(restarted.is_some() && self.restart.began_empty())
                 || waited > self.recovery_wait_ms()
                 || self.members.others().all(has_reported))
     }
@@ -223,7 +194,7 @@ impl Core {
     }
 
     /// Whether a restarted primary knows enough of this replica, or has waited long enough for it.
-    fn is_checked(&self, replica: &Node, recovery: &Recovery, waited: i64) -> bool {
+    fn is_checked(&self, replica: &Node, restarted: Millis, waited: i64) -> bool {
         if replica.heard {
             return replica.reports(status::PRESENT)
                 || replica.no_failover
@@ -232,7 +203,7 @@ impl Core {
         waited
             > match replica.health {
                 _ if replica.no_failover => FAILED_NODE_MS,
-                Health::Failed(at) if at <= recovery.started => FAILED_NODE_MS,
+                Health::Failed(at) if at <= restarted => FAILED_NODE_MS,
                 Health::Ok if !replica.is_loading() => self.recovery_wait_ms(),
                 Health::Failed(_) | Health::Suspected | Health::Ok => {
                     self.replica_wait_ms().max(FAILED_NODE_MS)
@@ -266,7 +237,7 @@ impl Core {
 
     /// Objections end without notice, so a primary that waits for that asks at every tick.
     pub(in crate::membership) fn ask_objectors_again(&mut self) {
-        if self.availability.rejoining.is_none() || self.is_resigning() {
+        if self.detection.availability.rejoining.is_none() || self.is_resigning() {
             return;
         }
         let objectors =
@@ -282,25 +253,29 @@ impl Core {
             self.members.overview().reachable_voters + usize::from(self.members.me.is_voter());
         let majority = reachable >= self.members.quorum() && !self.lacks_majority();
         self.review_release();
-        if majority && std::mem::take(&mut self.availability.in_minority) {
+        if majority && std::mem::take(&mut self.detection.availability.in_minority) {
             self.rejoin(DownReason::Minority);
         }
-        self.availability.in_minority = !majority && self.members.voters() > 0;
-        if self.availability.rejoining.is_some()
+        self.detection.availability.in_minority = !majority && self.members.voters() > 0;
+        if self.detection.availability.rejoining.is_some()
             && (!self.members.me.owns_slots() || self.is_confirmed())
         {
-            self.availability.rejoining = None;
+            self.detection.availability.rejoining = None;
         }
         self.review_recovery();
         self.review_release();
         let others = self.members.overview();
         let assigned = others.slots + self.members.me.slots.len();
         let uncovered = assigned < Slot::COUNT || others.failed_owners > 0;
-        let state = match self.availability.rejoining {
+        let state = match self.detection.availability.rejoining {
             _ if self.is_removed_here() => ClusterState::Down(DownReason::Removed),
-            _ if self.keeping.agent.is_unconfirmed() => ClusterState::Down(DownReason::Unconfirmed),
+            _ if self.keepers.agent().is_unconfirmed() => {
+                ClusterState::Down(DownReason::Unconfirmed)
+            }
             _ if self.has_lost_data() => ClusterState::Down(DownReason::LostData),
-            _ if self.availability.in_minority => ClusterState::Down(DownReason::Minority),
+            _ if self.detection.availability.in_minority => {
+                ClusterState::Down(DownReason::Minority)
+            }
             Some((_, reason)) => ClusterState::Down(reason),
             // The writes that it accepted now would be lost.
             None if self.has_proposed_successor() && !self.is_paused_for_failover() => {
@@ -312,9 +287,9 @@ impl Core {
             None => ClusterState::Ok,
         };
         if state == ClusterState::Ok && self.members.me.owns_slots() {
-            self.availability.served_at = Some(self.now);
+            self.detection.availability.served_at = Some(self.now);
         }
-        let before = std::mem::replace(&mut self.availability.state, state);
+        let before = std::mem::replace(&mut self.detection.availability.state, state);
         if before == state {
             return;
         }
@@ -330,7 +305,7 @@ impl Core {
                  `larder cluster fix ADDRESS --accept-loss` lets it serve without them"
             }
             ClusterState::Down(DownReason::Unconfirmed)
-                if self.keeping.agent.orders().term == 0 && !self.keeping.agent.is_member() =>
+                if self.keepers.agent().orders().term == 0 && !self.keepers.agent().is_member() =>
             {
                 "This primary has restarted, and may lack acknowledged writes. A replica that has them will take over. If none \
                  is left, CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS on a node of this shard serves the data of that node"

@@ -95,9 +95,9 @@ impl Core {
 
     /// Whether this replica reports the crash of its primary.
     pub(in crate::membership) fn sees_crash(&self, primary: &Node) -> bool {
-        let moments = primary.hung_up.zip(self.following.stream_lost);
+        let moments = primary.hung_up.zip(self.restart.stream_lost());
         looks_crashed(primary)
-            && !self.lag.is_too_long
+            && !self.election.lags_too_long()
             && moments.is_some_and(|(crash, lost)| crash.since(lost) <= STREAM_LOST_MS_MAX)
     }
 

@@ -8,9 +8,10 @@
 
 use larder_base::time::Millis;
 
+use super::Deferred;
 use crate::bus::{self, Body, Decoded, ExtensionSet, Header, Kind, Message, status};
 use crate::membership::action::Action;
-use crate::membership::core::{Core, Deferred};
+use crate::membership::core::Core;
 use crate::membership::event::{Event, LinkId};
 use crate::membership::keepers::roster_sends;
 use crate::membership::node::NodeKey;
@@ -26,8 +27,8 @@ impl Core {
         let me = &self.members.me;
         me.keeper == Some(true)
             && !me.owns_slots()
-            && self.election.is_none()
-            && !self.manual.is_running()
+            && self.election.next_step().is_none()
+            && !self.election.manual().is_running()
     }
 
     /// Takes an event during that wait, and returns the actions that need not wait. Send [`Event::Saved`] at its end.
@@ -43,21 +44,21 @@ impl Core {
                 });
             }
             Event::Saved => {}
-            event => self.deferred.events.push(event),
+            event => self.detection.deferred.events.push(event),
         }
         std::mem::take(&mut self.output.pending)
     }
 
     pub(in crate::membership) fn catch_up_after_save(&mut self) {
-        let Deferred { events, messages, bytes, .. } = std::mem::take(&mut self.deferred);
-        self.deferred.is_replaying = true;
+        let Deferred { events, messages, bytes, .. } = std::mem::take(&mut self.detection.deferred);
+        self.detection.deferred.is_replaying = true;
         for (link, message) in messages {
             if self.links.get(link).is_some() {
                 self.receive(link, message);
                 self.settle();
             }
         }
-        self.deferred.is_replaying = false;
+        self.detection.deferred.is_replaying = false;
         for event in events {
             self.handle(self.now, event);
         }
@@ -82,14 +83,15 @@ impl Core {
         if let Decoded::Full(Message { header, body: Body::Roster(bytes) }) = &message {
             self.answer_beat(header, bytes);
         }
-        self.deferred.bytes = self.deferred.bytes.saturating_add(len + size_of::<Decoded>());
-        if self.deferred.bytes <= DEFERRED_BYTES_MAX {
-            self.deferred.messages.push((link, message));
+        self.detection.deferred.bytes =
+            self.detection.deferred.bytes.saturating_add(len + size_of::<Decoded>());
+        if self.detection.deferred.bytes <= DEFERRED_BYTES_MAX {
+            self.detection.deferred.messages.push((link, message));
         }
     }
 
     fn answer_beat(&mut self, header: &Header, bytes: &[u8]) {
-        let (agent, message) = (&self.keeping.agent, roster::Message::decode(bytes));
+        let (agent, message) = (self.keepers.agent(), roster::Message::decode(bytes));
         let answer =
             message.and_then(|message| agent.answer_while_unsaved(header.sender, &message));
         let Some((echo, stamp)) = answer.filter(|(_, own)| own.founding == header.roster.founding)
@@ -109,8 +111,8 @@ impl Core {
         let compares_data =
             me.primary() == Some(node.key) && header.status & status::RECOVERING != 0;
         let is_opposed = node.owns_slots() && !node.is_ok()
-            || self.keeping.agent.update_for(header.roster).is_some()
-            || self.keeping.agent.deposes(node.id)
+            || self.keepers.agent().update_for(header.roster).is_some()
+            || self.keepers.agent().deposes(node.id)
             || compares_data
             || self.withholds_answer(header);
         let is_member = node.key != me.key && !node.handshake;

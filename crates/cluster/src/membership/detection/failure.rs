@@ -117,7 +117,7 @@ impl Core {
         }
         if !silent.is_empty() {
             self.save_soon();
-            self.untold_suspicions = true;
+            self.detection.untold_suspicions = true;
         }
         self.tell_suspicions();
     }
@@ -125,14 +125,14 @@ impl Core {
     /// Where hundreds of nodes are gone, their silence is noticed over a while: one message tells of many.
     fn tell_suspicions(&mut self) {
         let pause = self.per_node(TELL_MS_PER_NODE);
-        if !self.untold_suspicions
+        if !self.detection.untold_suspicions
             || !self.members.me.is_voter()
-            || self.told_suspicions.is_some_and(|at| self.since(at) < pause)
+            || self.detection.told_suspicions.is_some_and(|at| self.since(at) < pause)
         {
             return;
         }
-        self.untold_suspicions = false;
-        self.told_suspicions = Some(self.now);
+        self.detection.untold_suspicions = false;
+        self.detection.told_suspicions = Some(self.now);
         let is_suspected = |key: NodeKey| {
             self.members.get(key).is_some_and(|node| node.health == Health::Suspected)
         };

@@ -16,8 +16,6 @@ use crate::node_id::NodeId;
 const CLOCK_TOLERANCE_MS: i64 = 500;
 /// Gossiped times are whole seconds of another clock. They spare pings only where these are rarer than this.
 const GOSSIPED_PONG_MS_MIN: i64 = 2000;
-/// Most nodes on the list of forgotten ones.
-const FORGOTTEN_MAX: usize = 10_000;
 
 impl Core {
     /// The gossip of a member.
@@ -148,16 +146,13 @@ impl Core {
     }
 
     pub(in crate::membership) fn is_forgotten(&self, id: NodeId) -> bool {
-        self.forgotten.get(&id).is_some_and(|until| *until > self.now)
+        self.joining.forgotten().get(&id).is_some_and(|until| *until > self.now)
     }
 
     /// Removes a node, and keeps others' gossip from bringing it back for a while.
     pub(in crate::membership) fn forget(&mut self, key: NodeKey, ms: i64) {
         let Some(id) = self.members.get(key).map(|node| node.id) else { return };
-        let now = self.now;
-        self.forgotten.retain(|_, until| *until > now);
-        if self.forgotten.len() < FORGOTTEN_MAX {
-            self.forgotten.insert(id, now.saturating_add(ms));
+        if self.joining.ban(id, self.now, ms) {
             self.note_forgotten_place(key);
         }
         self.remove_node(key);

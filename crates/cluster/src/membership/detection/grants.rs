@@ -16,14 +16,14 @@ impl Core {
     pub(in crate::membership) fn honoured_grant(&self) -> i64 {
         match flaws::has(Flaw::GrantIsForgotten) {
             true => self.timers().grant(),
-            false => self.availability.grants.longest,
+            false => self.detection.availability.grants.longest,
         }
     }
 
     /// At the start. `saved` is the longest grant that an earlier process may have left running.
     pub(in crate::membership) fn resume_grants(&mut self, saved: Option<i64>) {
         let grant = saved.unwrap_or(self.timers().grant());
-        let grants = &mut self.availability.grants;
+        let grants = &mut self.detection.availability.grants;
         (grants.stated, grants.longest, grants.shortest) = (grant, grant, i64::MAX);
         self.change_grant();
     }
@@ -31,7 +31,7 @@ impl Core {
     /// The node timeout may have changed. A shorter grant is stated at once, and a longer one when it is on disk.
     pub(in crate::membership) fn change_grant(&mut self) {
         let wanted = self.timers().grant();
-        let grants = &mut self.availability.grants;
+        let grants = &mut self.detection.availability.grants;
         if wanted == grants.stated {
             return;
         }
@@ -44,25 +44,25 @@ impl Core {
 
     pub(in crate::membership) fn tick_grants(&mut self) {
         let (wanted, (changed_at, tick)) =
-            (self.timers().grant(), self.availability.grants.changed);
+            (self.timers().grant(), self.detection.availability.grants.changed);
         // Pings are answered during a save too. The first tick can come before that save has begun, but the second cannot.
         if self.ticks >= tick + 2 {
-            self.availability.grants.stated = wanted;
+            self.detection.availability.grants.stated = wanted;
         }
-        let longest = self.availability.grants.longest;
+        let longest = self.detection.availability.grants.longest;
         if longest > wanted && self.since(changed_at) > longest {
-            self.availability.grants.longest = wanted;
+            self.detection.availability.grants.longest = wanted;
             self.save_soon();
         }
         // Only in a small cluster does a lease rest on each voter's answers.
         let voters = self.is_small().then(|| self.members.others().filter(|it| it.is_voter()));
         let grants = voters.into_iter().flatten().filter_map(|node| Some(node.grant?.ms));
-        self.availability.grants.shortest = grants.min().unwrap_or(i64::MAX);
+        self.detection.availability.grants.shortest = grants.min().unwrap_or(i64::MAX);
     }
 
     /// The timers by which this node must ping, so that no grant runs out.
     pub(in crate::membership) fn ping_timers(&self) -> Timers {
-        Timers::new(self.timeout().min(self.availability.grants.shortest).unsigned_abs())
+        Timers::new(self.timeout().min(self.detection.availability.grants.shortest).unsigned_abs())
     }
 
     /// A node has answered a ping that was sent at `asked`. Releases before 0.7 state no grant.

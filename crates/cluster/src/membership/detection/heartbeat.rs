@@ -40,12 +40,12 @@ impl Core {
             cluster_down: !self.is_serving(),
             // Other kinds of node ignore this flag of a replica.
             paused: self.is_paused_for_failover()
-                || me.is_replica() && self.manual.relies_on_pause(),
-            force_vote: self.election.as_ref().is_some_and(|election| election.forced),
+                || me.is_replica() && self.election.manual().relies_on_pause(),
+            force_vote: self.election.is_forced(),
             reads_extensions: true,
             reads_short: true,
             status: self.status(),
-            roster: self.keeping.agent.stamp(),
+            roster: self.keepers.agent().stamp(),
             settings: me.settings_summary.unwrap_or_default(),
         }
     }
@@ -60,11 +60,11 @@ impl Core {
                 status::RECOVERING,
                 self.is_recovering()
                     || self.is_loading()
-                    || (self.keeping.orders.is_gated && self.keeping.orders.term == 0),
+                    || (self.keepers.orders().is_gated && self.keepers.orders().term == 0),
             ),
             (status::WRITTEN, self.data.written),
             (status::RESIGNING, self.is_resigning()),
-            (status::ENDING, self.ending),
+            (status::ENDING, self.election.is_ending()),
         ];
         bits.iter().filter(|(_, is_set)| *is_set).fold(status::PRESENT, |all, (bit, _)| all | bit)
     }
@@ -113,11 +113,11 @@ impl Core {
         extensions.shard_id = self.members.my_primary().and_then(|node| node.about.shard_id);
         let now = self.now;
         let left = |until: &Millis| u64::try_from(until.since(now) / 1000).unwrap_or(0);
-        let forgotten = self.forgotten.iter().map(|(id, until)| (*id, left(until)));
+        let forgotten = self.joining.forgotten().iter().map(|(id, until)| (*id, left(until)));
         extensions.forgotten = forgotten.filter(|(_, secs)| *secs > 0).collect();
         extensions.services = self.members.me.services;
         let receiver = to.and_then(|key| self.members.get(key));
-        let withholds_lease = receiver.is_some_and(|node| self.keeping.agent.deposes(node.id));
+        let withholds_lease = receiver.is_some_and(|node| self.keepers.agent().deposes(node.id));
         extensions.failover = Some(FailoverNotice { withholds_lease, ..self.failover_notice() });
         self.announce_upkeep(&mut extensions);
         Body::Heartbeat { kind, gossip, extensions }

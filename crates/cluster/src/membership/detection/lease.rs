@@ -20,7 +20,7 @@ impl Core {
     /// can replace this node, so a slot never has two primaries that serve it.
     #[must_use]
     pub fn deadline(&self) -> Millis {
-        match self.availability.state {
+        match self.detection.availability.state {
             // The replica waits for the pause. Until then, the last writes must get their replies, or clients would repeat them.
             _ if self.is_stepping_aside() && self.data.writes_paused => return Millis(i64::MIN),
             // What ran before a slot lost its owner was right to run.
@@ -29,7 +29,11 @@ impl Core {
         }
         let standstill = self.now.saturating_add(self.timers().standstill());
         // The pause would end by itself while this core waits for a disk.
-        let pause = self.manual.paused_until().filter(|_| self.availability.has_released_lease);
+        let pause = self
+            .election
+            .manual()
+            .paused_until()
+            .filter(|_| self.detection.availability.has_released_lease);
         let latest = standstill.min(pause.unwrap_or(Millis::MAX));
         let voters = self.members.all().filter(|node| node.is_voter() && node.is_ok());
         let is_short = self.is_on_short_lease();
@@ -50,7 +54,7 @@ impl Core {
 
     /// A keeper that was forgotten still counts until the roster drops it.
     pub(in crate::membership) fn lease_quorum(&self) -> usize {
-        let roster = self.keeping.agent.roster();
+        let roster = self.keepers.agent().roster();
         roster.map_or_else(|| self.members.quorum(), |roster| roster.keepers.len() / 2 + 1)
     }
 
@@ -77,7 +81,8 @@ impl Core {
 
     /// A node has answered, without an objection, a ping that was sent at `asked` or later.
     pub(in crate::membership) fn renew_lease(&mut self, key: NodeKey, asked: Millis) {
-        let asked = self.availability.rejoining_since().map_or(asked, |since| asked.max(since));
+        let asked =
+            self.detection.availability.rejoining_since().map_or(asked, |since| asked.max(since));
         self.take_grant(key, asked);
         let Some(node) = self.members.get_linked_mut(key) else { return };
         let answered = node.answered.map_or(asked, |before| before.max(asked));
@@ -104,7 +109,7 @@ impl Core {
 
     /// Whether a node's answers give no lease, because it may no longer regard this node as the primary.
     pub(in crate::membership) fn denies_lease(&self, node: &Node) -> bool {
-        let own = self.keeping.agent.stamp();
+        let own = self.keepers.agent().stamp();
         let is_of_other_roster = node.stamp.number > own.number
             || node.stamp.number > 0 && node.stamp.founding != own.founding;
         self.has_keepers()
@@ -115,8 +120,8 @@ impl Core {
 
     /// Whether a node has another roster with this one's number. Two can be chosen if a keeper starts from older files.
     pub(in crate::membership) fn has_rival_roster(&self, node: &Node) -> bool {
-        let (number, digest) = self.keeping.fingerprint;
-        node.stamp == self.keeping.agent.stamp()
+        let (number, digest) = self.keepers.fingerprint();
+        node.stamp == self.keepers.agent().stamp()
             && node.failover.is_some_and(|it| it.roster.0 == number && it.roster.1 != digest)
             && !flaws::has(Flaw::EqualNumbersMeanEqualRosters)
     }
@@ -124,7 +129,7 @@ impl Core {
     /// The keepers, if this node is a primary whose lease they give.
     fn own_keepers(&self) -> impl Iterator<Item = &Node> {
         let applies = self.members.me.owns_slots() && !self.is_guarded();
-        let roster = self.keeping.agent.roster().filter(|_| applies);
+        let roster = self.keepers.agent().roster().filter(|_| applies);
         let ids = roster.into_iter().flat_map(|roster| &roster.keepers);
         ids.filter_map(|id| self.members.get(self.members.key_of(*id)?))
     }
@@ -148,7 +153,7 @@ impl Core {
     /// Whether the keepers may choose another primary for this node's shard at any moment.
     pub(in crate::membership) fn has_proposed_successor(&self) -> bool {
         self.own_keepers().any(|node| match node.key == self.members.me.key {
-            true => self.keeping.agent.deposes(node.id),
+            true => self.keepers.agent().deposes(node.id),
             false => withholds_lease(node) && self.is_in_contact(node),
         })
     }
@@ -160,7 +165,7 @@ impl Core {
                 || self.is_resigning()
                 || self.has_proposed_successor());
         let was_released =
-            std::mem::replace(&mut self.availability.has_released_lease, is_released);
+            std::mem::replace(&mut self.detection.availability.has_released_lease, is_released);
         if was_released && !is_released {
             self.rejoin_for(DownReason::StoodStill);
         }
@@ -168,8 +173,8 @@ impl Core {
 
     /// Hurries both sides along while a successor waits: a primary repeats its release, and a keeper asks for one.
     pub(in crate::membership) fn tick_lease(&mut self) {
-        let is_released = self.availability.has_released_lease;
-        let agent = &self.keeping.agent;
+        let is_released = self.detection.availability.has_released_lease;
+        let agent = self.keepers.agent();
         let deposed = agent.deposed().filter_map(|id| self.members.get(self.members.key_of(id)?));
         let leased = deposed.filter(|node| !self.has_grant_ended(node));
         let nodes = self.own_keepers().filter(|_| is_released).chain(leased);
@@ -191,20 +196,21 @@ impl Core {
         let Some(node) = self.members.get(key) else { return };
         let is_released = notice.is_some_and(|it| it.has_released_lease);
         // Only on the link of its pings is a release known to be newer than the last ping that was answered.
-        let granted = if is_released && node.inbound == Some(link) && !self.deferred.is_replaying {
-            None
-        } else if is_ping && !is_released && !self.keeping.agent.deposes(node.id) {
-            Some(self.now)
-        } else {
-            return;
-        };
+        let granted =
+            if is_released && node.inbound == Some(link) && !self.detection.deferred.is_replaying {
+                None
+            } else if is_ping && !is_released && !self.keepers.agent().deposes(node.id) {
+                Some(self.now)
+            } else {
+                return;
+            };
         self.members.set_granted(key, granted);
     }
 
     /// The primaries for which a successor is proposed, and whose lease no longer rests on this node.
     pub(in crate::membership) fn ungranted_primaries(&self) -> Vec<NodeId> {
         let node = |id| self.members.get(self.members.key_of(id)?);
-        let deposed = self.keeping.agent.deposed();
+        let deposed = self.keepers.agent().deposed();
         deposed.filter(|id| node(*id).is_none_or(|node| self.has_grant_ended(node))).collect()
     }
 

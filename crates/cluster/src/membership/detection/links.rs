@@ -109,7 +109,7 @@ impl Core {
     pub(in crate::membership) fn connect(&mut self, key: NodeKey) {
         let (now, pause_max) = (self.now, self.timeout() / PAUSE_SHARE);
         let Some(node) = self.members.get_linked_mut(key) else { return };
-        if node.outbound.is_some() || !node.has_address() || self.faults.no_reconnection {
+        if node.outbound.is_some() || !node.has_address() || self.detection.faults.no_reconnection {
             return;
         }
         let pause = PAUSE_MS.saturating_mul(1 << node.attempts.min(16));
@@ -161,7 +161,7 @@ impl Core {
         if let Some(node) = key.and_then(|key| self.members.get_linked_mut(key)) {
             node.refused.get_or_insert(now);
             node.replaceable = replaceable;
-            self.keeping.agent.refused_by(node.id);
+            self.keepers.refused_by(node.id);
         }
         self.drop_link(id);
     }
@@ -384,7 +384,7 @@ fn kind_of(body: &Body) -> Kind {
 /// Faults that tests ask for.
 impl Core {
     pub(in crate::membership) fn begin_fault(&mut self, fault: &Fault) {
-        self.faults.begin(fault);
+        self.detection.faults.begin(fault);
         let Fault::Cut { node: id, to, from } = fault else { return };
         let all = id.eq_ignore_ascii_case("all");
         let nodes = self.members.others().filter(|node| all || node.id.as_str() == id);
@@ -397,12 +397,12 @@ impl Core {
 
     /// Whether a test wants this message lost.
     pub(in crate::membership) fn loses(&mut self, link: LinkId, body: &Body) -> bool {
-        let is_lost = self.faults.lose(body.kind_number());
+        let is_lost = self.detection.faults.lose(body.kind_number());
         if is_lost {
             if let Some(kind) = Kind::from_number(body.kind_number()) {
                 self.stats.count_received(kind);
             }
-            if self.faults.closes {
+            if self.detection.faults.closes {
                 self.close_link(link);
             }
         }

@@ -30,12 +30,12 @@ impl Core {
             Some(Abstention::Forbidden)
         } else if self.is_loading() {
             Some(Abstention::Loading)
-        } else if self.ending {
+        } else if self.election.is_ending {
             Some(Abstention::ShuttingDown)
         } else if self.data.cannot_save {
             Some(Abstention::CannotSave)
         } else if self.is_guarded() {
-            (!self.keeping.agent.is_member()).then_some(Abstention::NotMember)
+            (!self.keepers.agent().is_member()).then_some(Abstention::NotMember)
         } else if self.outranks_primary() {
             None
         } else if self.awaits_restart() {
@@ -56,14 +56,17 @@ impl Core {
     pub(in crate::membership) fn explain_abstention(&mut self) {
         let reason = self.needs_new_primary().then(|| self.abstention()).flatten();
         let Some(reason) = reason else {
-            self.abstained = None;
+            self.election.abstained = None;
             return;
         };
-        if self.abstained.is_some_and(|(last, at)| last == reason && self.since(at) < LOG_AGAIN_MS)
+        if self
+            .election
+            .abstained
+            .is_some_and(|(last, at)| last == reason && self.since(at) < LOG_AGAIN_MS)
         {
             return;
         }
-        self.abstained = Some((reason, self.now));
+        self.election.abstained = Some((reason, self.now));
         let why = match reason {
             Abstention::Forbidden => {
                 "cluster-replica-no-failover is set, replica-priority is 0 on a node with a Sentinel port, or this replica \
@@ -100,7 +103,7 @@ impl Core {
         let factor = i64::from(self.settings.replica_validity_factor);
         let ping = i64::try_from(self.settings.replication_ping_ms).unwrap_or(i64::MAX);
         let allowed = ping.saturating_add(self.timeout().saturating_mul(factor + 1));
-        factor == 0 || self.following.last_in_sync.is_some_and(|at| self.since(at) <= allowed)
+        factor == 0 || self.restart.last_in_sync().is_some_and(|at| self.since(at) <= allowed)
     }
 
     /// A replica without data never competes with one that has some, nor with a failed primary, which may come back with it: it

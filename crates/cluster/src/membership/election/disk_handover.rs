@@ -25,13 +25,13 @@ fn can_vote(node: &Node) -> bool {
 impl Core {
     pub(in crate::membership) fn has_reliable_disk(&self) -> bool {
         let is_over = |at| self.since(at) > self.timers().probation();
-        !self.has_bad_disk() && self.disk.faulty_at.is_none_or(is_over)
+        !self.has_bad_disk() && self.election.disk.faulty_at.is_none_or(is_over)
     }
 
     pub(in crate::membership) fn has_bad_disk(&self) -> bool {
         self.data.cannot_save
             || self.data.is_disk_full
-            || self.disk.faulty_ticks >= FAULTY_TICKS_MIN
+            || self.election.disk.faulty_ticks >= FAULTY_TICKS_MIN
     }
 
     /// A vote must be saved before it is sent, and this node would stand still until then.
@@ -55,25 +55,30 @@ impl Core {
 
     /// Whether a replica may win an election at any moment, without this node hearing of it.
     pub(in crate::membership) fn is_stepping_aside(&self) -> bool {
-        self.manual.replica().is_some() && self.disk.asked_at.is_some()
+        self.election.manual.replica().is_some() && self.election.disk.asked_at.is_some()
     }
 
     pub(in crate::membership) fn tick_disk(&mut self) {
         // After a pause of the process, a call to the disk seems to hang until its thread runs again.
-        self.disk.faulty_ticks =
-            self.data.disk_fault_ms.map_or(0, |_| self.disk.faulty_ticks.saturating_add(1));
-        if self.disk.faulty_ticks >= FAULTY_TICKS_MIN {
-            self.disk.faulty_at = Some(self.now);
+        self.election.disk.faulty_ticks = self
+            .data
+            .disk_fault_ms
+            .map_or(0, |_| self.election.disk.faulty_ticks.saturating_add(1));
+        if self.election.disk.faulty_ticks >= FAULTY_TICKS_MIN {
+            self.election.disk.faulty_at = Some(self.now);
         }
         // After an attempt that has timed out, reads are served for a while.
         let pause = self.manual_failover_ms().saturating_mul(3);
-        if self.manual.is_running() || self.disk.asked_at.is_some_and(|at| self.since(at) < pause) {
+        if self.election.manual.is_running()
+            || self.election.disk.asked_at.is_some_and(|at| self.since(at) < pause)
+        {
             return;
         }
-        self.disk.asked_at = None;
+        self.election.disk.asked_at = None;
         let due_ms = self.timers().disk_fault();
         let is_near = self.data.disk_fault_ms >= Some(due_ms - DRAIN_MS);
-        if !is_near || !self.members.me.owns_slots() || self.is_cut_off() || self.ending {
+        if !is_near || !self.members.me.owns_slots() || self.is_cut_off() || self.election.is_ending
+        {
             return;
         }
         let Some((key, title)) = self.healthier_replica().map(|it| (it.key, it.title())) else {
@@ -83,7 +88,7 @@ impl Core {
         if self.data.disk_fault_ms < Some(due_ms) {
             return;
         }
-        self.disk.asked_at = Some(self.now);
+        self.election.disk.asked_at = Some(self.now);
         let line = format!(
             "The disk of this primary hangs, fails or is full. Asking the replica {title} to take over."
         );

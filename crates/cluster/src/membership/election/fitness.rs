@@ -29,7 +29,7 @@ impl Core {
                 SyncState::BadDisk
             } else if !self.data.primary_link_up {
                 SyncState::Disconnected
-            } else if self.lag.is_too_long {
+            } else if self.election.lag.is_too_long {
                 SyncState::Lagging
             } else if self.has_incomplete_aof() {
                 SyncState::IncompleteAof
@@ -48,7 +48,8 @@ impl Core {
         let is_me = replica.key == self.members.me.key;
         let is_connected =
             if is_me { self.data.primary_link_up } else { replica.reports(status::REPLICATING) };
-        let is_ending = if is_me { self.ending } else { replica.reports(status::ENDING) };
+        let is_ending =
+            if is_me { self.election.is_ending } else { replica.reports(status::ENDING) };
         Fitness {
             is_willing: !replica.no_failover && !is_ending,
             is_in_sync: match is_me {
@@ -71,8 +72,8 @@ impl Core {
 
     /// How new this node's copy is. A restarted primary reports the copy that it has loaded.
     pub(in crate::membership) fn own_version(&self) -> Option<Version> {
-        if let Some(recovery) = self.unfinished_recovery() {
-            return recovery.version;
+        if self.is_recovering() {
+            return self.restart.loaded_version();
         }
         let version = Version { era: self.own_era()?, offset: self.data.offset };
         (version.offset > 0).then_some(version)

@@ -79,7 +79,7 @@ impl Core {
         if !self.members.me.is_replica() {
             return error("You should send CLUSTER FAILOVER to a replica");
         }
-        if self.is_guarded() && !self.keeping.agent.is_member() {
+        if self.is_guarded() && !self.keepers.agent().is_member() {
             return error(
                 "This replica may lack acknowledged writes. Wait until it is in sync, or use CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS",
             );
@@ -95,8 +95,8 @@ impl Core {
             return error("Master is down or failed, please use CLUSTER FAILOVER FORCE");
         }
         self.end_manual_failover();
-        self.election = None;
-        self.manual.until = Some(self.now.saturating_add(self.manual_failover_ms()));
+        self.election.own = None;
+        self.election.manual.until = Some(self.now.saturating_add(self.manual_failover_ms()));
         let line = match kind {
             FailoverKind::Coordinated => "Manual failover user request accepted.",
             FailoverKind::Force => "Forced failover user request accepted.",
@@ -110,7 +110,7 @@ impl Core {
                 self.send_to(key, Body::ManualFailover);
             }
             FailoverKind::Force => {
-                self.manual.ready = true;
+                self.election.manual.ready = true;
                 self.pursue_election();
             }
             FailoverKind::Takeover | FailoverKind::AcceptLoss => {
@@ -130,8 +130,8 @@ impl Core {
             return;
         };
         // A pause that is in force goes on without a gap, because the offset that it has reported must stay final.
-        self.granted.clear();
-        self.manual.replica = Some(replica);
+        self.slots.revoke_exports();
+        self.election.manual.replica = Some(replica);
         self.pause_for(self.manual_failover_ms());
         self.log(LogLevel::Warning, format!("Manual failover requested by replica {id}."));
     }
@@ -140,41 +140,43 @@ impl Core {
     fn pause_for(&mut self, ms: i64) {
         let timeout = self.manual_failover_ms();
         let until = self.now.saturating_add(ms.saturating_add(NEWS_MS.min(timeout / 2)));
-        self.manual.until = self.manual.until.max(Some(until));
+        self.election.manual.until = self.election.manual.until.max(Some(until));
         let until = self.now.saturating_add(timeout.saturating_mul(PAUSE_FACTOR));
-        self.manual.paused_until = Some(until);
+        self.election.manual.paused_until = Some(until);
         self.push(Action::PauseWrites { until });
     }
 
     /// A node reports that it no longer relies on a pause. It may have won, and the roster that says so may be on the other link.
     pub(in crate::membership) fn pause_released(&mut self, node: NodeKey) {
-        if self.manual.replica == Some(node) && self.has_keepers() {
+        if self.election.manual.replica == Some(node) && self.has_keepers() {
             self.pause_for(0);
         }
     }
 
     /// Whether the keepers may still be deciding for this primary's replica. That replica sends nothing while it saves.
     fn awaits_decision(&self) -> bool {
-        let replica = self.manual.replica.and_then(|key| self.members.get(key));
+        let replica = self.election.manual.replica.and_then(|key| self.members.get(key));
         let heard = replica.filter(|node| node.relies_on_pause).and_then(|node| node.data_received);
         self.has_keepers() && heard.is_some_and(|at| self.since(at) <= self.manual_failover_ms())
     }
 
     /// Whether the offset in this node's messages is final.
     pub(in crate::membership) fn is_paused_for_failover(&self) -> bool {
-        self.manual.replica.is_some() && self.data.writes_paused && !self.is_releasing_slots()
+        self.election.manual.replica.is_some()
+            && self.data.writes_paused
+            && !self.is_releasing_slots()
     }
 
     /// The data plane reported: the pause took effect, or the stream was applied up to the target.
     pub(in crate::membership) fn manual_failover_reported(&mut self) {
         if self.is_paused_for_failover()
-            && let Some(replica) = self.manual.replica
+            && let Some(replica) = self.election.manual.replica
         {
             self.send_ping(replica, Kind::Ping);
         }
-        let complete = self.manual.target.is_some_and(|target| self.data.offset >= target);
-        if complete && !self.manual.ready {
-            self.manual.ready = true;
+        let complete = self.election.manual.target.is_some_and(|target| self.data.offset >= target);
+        if complete && !self.election.manual.ready {
+            self.election.manual.ready = true;
             let line =
                 "All master replication stream processed, manual failover can start.".to_owned();
             self.log(LogLevel::Warning, line);
@@ -184,11 +186,11 @@ impl Core {
 
     /// The primary says that it is paused at this offset.
     pub(in crate::membership) fn primary_paused(&mut self, sender: NodeKey, offset: u64) {
-        let waits = self.manual.until.is_some() && self.manual.target.is_none();
+        let waits = self.election.manual.until.is_some() && self.election.manual.target.is_none();
         if self.members.me.primary() != Some(sender) || !waits {
             return;
         }
-        self.manual.target = Some(offset);
+        self.election.manual.target = Some(offset);
         let line =
             format!("Received replication offset for paused master manual failover: {offset}");
         self.log(LogLevel::Warning, line);
@@ -199,8 +201,8 @@ impl Core {
     /// Gives up a manual failover that takes too long. This precedes every event: a replica that was paused must not count
     /// the votes that wait in its sockets, because its primary accepts writes again.
     pub(in crate::membership) fn expire_manual_failover(&mut self) {
-        let is_proposing = self.manual.ready && self.keeping.agent.is_proposing();
-        if self.manual.until.is_none_or(|until| self.now <= until) || is_proposing {
+        let is_proposing = self.election.manual.ready && self.keepers.agent().is_proposing();
+        if self.election.manual.until.is_none_or(|until| self.now <= until) || is_proposing {
             return;
         }
         if self.awaits_decision() {
@@ -213,16 +215,16 @@ impl Core {
 
     /// Keeps the replica informed during a manual failover.
     pub(in crate::membership) fn tick_manual_failover(&mut self) {
-        if let Some(replica) = self.manual.replica {
+        if let Some(replica) = self.election.manual.replica {
             self.send_ping(replica, Kind::Ping);
         }
     }
 
     /// Ends a manual failover, whether or not it has succeeded.
     pub(in crate::membership) fn end_manual_failover(&mut self) {
-        if self.manual.replica.is_some() {
+        if self.election.manual.replica.is_some() {
             self.push(Action::ResumeWrites);
         }
-        self.manual = ManualFailover::default();
+        self.election.manual = ManualFailover::default();
     }
 }

@@ -32,7 +32,7 @@ impl Core {
     /// Whether a handover is in progress. It ends when a replica has taken over, or when none can.
     #[must_use]
     pub const fn is_handing_over(&self) -> bool {
-        self.handover.is_some()
+        self.election.handover.is_some()
     }
 
     /// Begins a planned failover of `primary`, which is this node or the one that it replicates.
@@ -41,7 +41,7 @@ impl Core {
     /// Why nothing has begun.
     pub fn switch_over(&mut self, now: Millis, primary: NodeId) -> Result<(), SwitchRefusal> {
         self.handle(now, Event::Tick);
-        if self.manual.is_running() || self.election.is_some() {
+        if self.election.manual.is_running() || self.election.own.is_some() {
             return Err(SwitchRefusal::InProgress);
         }
         if primary == self.my_id() {
@@ -61,22 +61,23 @@ impl Core {
     }
 
     pub(in crate::membership) fn shutdown_step(&mut self, step: ShutdownStep) {
-        self.ending = step != ShutdownStep::Aborted;
-        self.handover = None;
+        self.election.is_ending = step != ShutdownStep::Aborted;
+        self.election.handover = None;
         if let Some(primary) = self.members.me.primary() {
-            if self.ending {
+            if self.election.is_ending {
                 self.end_manual_failover();
             }
             // The primary may be shutting down too, and must not wait for this replica.
             self.send_ping(primary, Kind::Ping);
         } else if step == ShutdownStep::HandOver && self.is_serving() {
-            self.handover = Some(Handover::default());
+            self.election.handover = Some(Handover::default());
             self.pursue_handover();
         }
     }
 
     pub(in crate::membership) fn pursue_handover(&mut self) {
-        let Some(handover) = self.handover.take().filter(|_| self.members.me.owns_slots()) else {
+        let Some(handover) = self.election.handover.take().filter(|_| self.members.me.owns_slots())
+        else {
             return;
         };
         let Some(target) = self.choose_successor(handover.target) else {
@@ -93,15 +94,15 @@ impl Core {
                 format!("Asking the replica {title} to take over before this node shuts down.");
             self.log(LogLevel::Notice, line);
         }
-        self.handover = Some(Handover { target: Some(key), ..handover });
-        if self.manual.replica() != Some(key) {
+        self.election.handover = Some(Handover { target: Some(key), ..handover });
+        if self.election.manual.replica() != Some(key) {
             if takes_requests {
                 self.send_to(key, Body::ManualFailover);
             } else {
                 self.pause_for_failover(key);
             }
         } else if !takes_requests && has_all && self.is_paused_for_failover() {
-            self.handover = Some(Handover { target: Some(key), resigned: true });
+            self.election.handover = Some(Handover { target: Some(key), resigned: true });
             // At every tick, because a voter whose link is not established yet misses the message.
             self.broadcast_fail(self.members.me.id);
         }
@@ -123,7 +124,10 @@ impl Core {
 
     /// The primary of this replica asks it to take over.
     pub(in crate::membership) fn handover_requested(&mut self) {
-        if self.settings.replica_no_failover || self.ending || self.manual.is_running() {
+        if self.settings.replica_no_failover
+            || self.election.is_ending
+            || self.election.manual.is_running()
+        {
             return;
         }
         let line = match self.start_manual_failover(FailoverKind::Coordinated) {

@@ -70,20 +70,19 @@ pub(in crate::membership) enum Abstention {
 impl Core {
     /// Goes on with an election, or begins one if the primary is to be replaced.
     pub(in crate::membership) fn pursue_election(&mut self) {
-        let manual = self.manual.may_elect();
+        let manual = self.election.manual.may_elect();
         if !self.holds_elections() || !self.wants_to_replace_primary(manual) {
-            self.election = None;
-            (self.lost_elections, self.candidate_since) = (0, None);
+            self.election.withdraw();
             return;
         }
-        if self.election.as_ref().is_some_and(|election| self.now >= election.ends) {
-            self.election = None;
-            self.lost_elections = self.lost_elections.saturating_add(1);
+        if self.election.own.as_ref().is_some_and(|election| self.now >= election.ends) {
+            self.election.own = None;
+            self.election.lost_in_a_row = self.election.lost_in_a_row.saturating_add(1);
         }
         if !manual {
             self.move_up();
         }
-        let Some(election) = &self.election else {
+        let Some(election) = &self.election.own else {
             self.schedule_election(manual);
             return;
         };
@@ -92,21 +91,21 @@ impl Core {
             _ if !due => {}
             // A greater epoch means that others were elected meanwhile: votes for this one can no longer come.
             Some(epoch) if epoch < self.current_epoch => {
-                self.lost_elections = self.lost_elections.saturating_add(1);
+                self.election.lost_in_a_row = self.election.lost_in_a_row.saturating_add(1);
                 self.schedule_election(manual);
             }
             Some(_) => self.ask_for_votes(),
             None if !manual && (self.postpone_for_last_writes() || self.rank_has_worsened()) => {}
             None if self.has_keepers() => {
                 // The agent proposes the change, and no epoch is used up.
-                if let Some(election) = &mut self.election {
+                if let Some(election) = &mut self.election.own {
                     (election.epoch, election.next_step) = (Some(u64::MAX), election.ends);
                 }
             }
             None => {
                 self.current_epoch = self.current_epoch.saturating_add(1);
                 let epoch = self.current_epoch;
-                if let Some(election) = &mut self.election {
+                if let Some(election) = &mut self.election.own {
                     election.epoch = Some(epoch);
                 }
                 self.save_epochs();
@@ -118,8 +117,8 @@ impl Core {
 
     /// While keepers are on: whether this replica wants them to make it the primary now.
     pub(in crate::membership) fn asks_for_shard(&self) -> bool {
-        let manual = self.manual.may_elect();
-        let is_due = self.election.as_ref().is_some_and(|election| election.epoch.is_some());
+        let manual = self.election.manual.may_elect();
+        let is_due = self.election.own.as_ref().is_some_and(|election| election.epoch.is_some());
         if self.is_guarded() { manual } else { is_due && self.wants_to_replace_primary(manual) }
     }
 
@@ -150,7 +149,9 @@ impl Core {
     /// With keepers, a head start is not enough: a candidate waits, for a bounded time, until each running rival has reported its
     /// copy, and while one has a better copy and can take over.
     fn awaits_rivals(&self) -> bool {
-        let Some(since) = self.candidate_since.filter(|_| self.has_keepers()) else { return false };
+        let Some(since) = self.election.candidate_since.filter(|_| self.has_keepers()) else {
+            return false;
+        };
         let (waited, timers) = (self.since(since), self.timers());
         let mut running = self.rivals().filter(|node| node.refused.is_none());
         running.any(|node| {
@@ -207,13 +208,13 @@ impl Core {
         let unit = self.delay_unit();
         let (rank, wait) = if manual { (0, 0) } else { self.rank() };
         // Candidates of several shards could outbid each other for ever, so each loss makes the draw wider.
-        let range = (unit << self.lost_elections.min(LOSSES_MAX)).cast_unsigned();
+        let range = (unit << self.election.lost_in_a_row.min(LOSSES_MAX)).cast_unsigned();
         let jitter = i64::try_from(self.rng.below(range)).unwrap_or(0);
         let shards_before = if manual { 0 } else { self.failed_primary_rank() };
         let own_delay = if manual { 0 } else { unit + jitter + wait };
         let delay = own_delay + shards_before * unit;
         let start = self.now.saturating_add(delay);
-        self.election = Some(Election {
+        self.election.own = Some(Election {
             forced,
             next_step: start,
             rank,
@@ -229,8 +230,8 @@ impl Core {
         );
         self.log(LogLevel::Warning, line);
         if !manual
-            && self.lost_elections == 0
-            && self.following.last_in_sync.is_none()
+            && self.election.lost_in_a_row == 0
+            && self.restart.last_in_sync().is_none()
             && self.may_revive_shard()
         {
             let line = format!(
@@ -243,8 +244,8 @@ impl Core {
         let to: Vec<NodeKey> = self.rivals().map(|node| node.key).collect();
         let body = self.heartbeat(Kind::Pong, None);
         self.broadcast(&to, &body);
-        if self.has_keepers() && !manual && self.candidate_since.is_none() {
-            self.candidate_since = Some(self.now);
+        if self.has_keepers() && !manual && self.election.candidate_since.is_none() {
+            self.election.candidate_since = Some(self.now);
             to.into_iter().for_each(|rival| self.send_ping(rival, Kind::Ping));
         }
         // A primary that still runs stops serving when it gets this ping, and reports its last offset.
@@ -259,7 +260,7 @@ impl Core {
     fn election_ms(&self) -> i64 {
         // Keepers with slow disks need longer, and a new election would discard their promises.
         let grows = self.has_keepers() && !flaws::has(Flaw::CandidatesOutbidEachOther);
-        let doublings = if grows { self.lost_elections.min(LOSSES_MAX) } else { 0 };
+        let doublings = if grows { self.election.lost_in_a_row.min(LOSSES_MAX) } else { 0 };
         self.timeout().max(ELECTION_MS_MIN).saturating_mul(1 << doublings)
     }
 
@@ -268,11 +269,11 @@ impl Core {
     fn move_up(&mut self) {
         let (unit, lasts) = (self.delay_unit(), self.election_ms());
         let waits = |election: &Election| election.epoch.is_none() && election.shards_before > 0;
-        if !self.election.as_ref().is_some_and(waits) {
+        if !self.election.own.as_ref().is_some_and(waits) {
             return;
         }
         let (now, before) = (self.now, self.failed_primary_rank());
-        let Some(election) = self.election.as_mut().filter(|e| before < e.shards_before) else {
+        let Some(election) = self.election.own.as_mut().filter(|e| before < e.shards_before) else {
             return;
         };
         election.shards_before = before;
@@ -284,7 +285,7 @@ impl Core {
 
     fn postpone_for_last_writes(&mut self) -> bool {
         let (waits, unit) = (self.awaits_last_writes() || self.awaits_rivals(), self.delay_unit());
-        if let Some(election) = self.election.as_mut().filter(|_| waits) {
+        if let Some(election) = self.election.own.as_mut().filter(|_| waits) {
             election.next_step = self.now.saturating_add(unit);
             election.ends = election.ends.saturating_add(unit);
         }
@@ -294,7 +295,7 @@ impl Core {
     /// Offsets of other replicas may have come since the delay was chosen.
     fn rank_has_worsened(&mut self) -> bool {
         let (rank, wait) = self.rank();
-        let Some(election) = &mut self.election else { return false };
+        let Some(election) = &mut self.election.own else { return false };
         if rank <= election.rank {
             return false;
         }
@@ -312,7 +313,7 @@ impl Core {
     /// and a second request for one epoch can do no harm.
     fn ask_for_votes(&mut self) {
         let again = self.now.saturating_add((self.timeout() / 10).clamp(20, 1000));
-        let Some(election) = &mut self.election else { return };
+        let Some(election) = &mut self.election.own else { return };
         election.next_step = again;
         let votes = &election.votes;
         // The others are asked too: a node may not know yet that one of them owns slots.
@@ -324,9 +325,9 @@ impl Core {
     pub(in crate::membership) fn vote_received(&mut self, voter: NodeKey, voter_epoch: u64) {
         // The primary serves again as soon as this replica has reported that it no longer stands.
         let counts = self.members.get(voter).is_some_and(Node::is_voter)
-            && self.wants_to_replace_primary(self.manual.may_elect());
+            && self.wants_to_replace_primary(self.election.manual.may_elect());
         let quorum = self.members.quorum();
-        let Some(election) = &mut self.election else { return };
+        let Some(election) = &mut self.election.own else { return };
         let Some(epoch) = election.epoch.filter(|epoch| counts && voter_epoch >= *epoch) else {
             return;
         };
@@ -354,7 +355,7 @@ impl Core {
             self.correct(candidate, request);
             return;
         }
-        self.last_vote_epoch = self.current_epoch;
+        self.election.last_vote_epoch = self.current_epoch;
         self.save_epochs();
         if let Some(node) = self.members.get_linked_mut(candidate) {
             node.voted_for = Some(self.now);
@@ -371,7 +372,7 @@ impl Core {
                 "it asks for epoch {asked}, and the cluster has reached epoch {current}"
             ));
         }
-        if self.last_vote_epoch == current {
+        if self.election.last_vote_epoch == current {
             return Err(format!("this node has given its one vote of epoch {current}"));
         }
         if node.is_primary() {

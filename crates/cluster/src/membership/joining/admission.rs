@@ -30,7 +30,7 @@ impl Core {
             && self.members.others().all(|node| node.handshake);
         !is_open
             && !self.is_greeting(applicant.host, applicant.bus_port)
-            && self.upkeep.admission.proven.get(&link) != Some(&applicant)
+            && self.joining.admission.proven.get(&link) != Some(&applicant)
     }
 
     fn applicant(&self, link: LinkId, header: &Header) -> Applicant {
@@ -44,7 +44,7 @@ impl Core {
     /// Asks the sender of a greeting for its proof. A sender whose link is closed instead connects again.
     pub(in crate::membership) fn inquire(&mut self, greeted_on: LinkId, greeting: Message) {
         let applicant = self.applicant(greeted_on, &greeting.header);
-        let inquiries = &self.upkeep.admission.inquiries;
+        let inquiries = &self.joining.admission.inquiries;
         if inquiries.len() >= CALLS_MAX || inquiries.values().any(|it| it.greeted_on == greeted_on)
         {
             return self.close_link(greeted_on);
@@ -54,17 +54,17 @@ impl Core {
         }
         let link = self.links.add_call(self.now);
         let inquiry = Inquiry { applicant, greeting, greeted_on, nonces: None };
-        self.upkeep.admission.inquiries.insert(link, inquiry);
+        self.joining.admission.inquiries.insert(link, inquiry);
         let (host, port) = (applicant.host.as_str().to_owned(), applicant.bus_port);
         self.push(Action::Connect { link, host, port });
     }
 
     /// Handles a frame if its link belongs to an inquiry, and returns whether it did.
     pub(in crate::membership) fn take_proof(&mut self, link: LinkId, frame: &Decoded) -> bool {
-        let Some(inquiry) = self.upkeep.admission.inquiries.get_mut(&link) else { return false };
+        let Some(inquiry) = self.joining.admission.inquiries.get_mut(&link) else { return false };
         match (frame, inquiry.nonces, &self.settings.upkeep.secret) {
             (Decoded::Introduction(Introduction::Challenge(seed)), None, Some(secret)) => {
-                let nonces = Nonces { seed: *seed, caller: self.upkeep.seeds.draw_nonce() };
+                let nonces = Nonces { seed: *seed, caller: self.joining.seeds.draw_nonce() };
                 inquiry.nonces = Some(nonces);
                 let tag = secret.sign(&nonces, None);
                 self.send_introduction(link, Introduction::Proof { nonce: nonces.caller, tag });
@@ -88,7 +88,7 @@ impl Core {
 
     fn end_inquiry(&mut self, link: LinkId, is_proven: bool) {
         self.close_link(link);
-        let inquiry = self.upkeep.admission.inquiries.remove(&link);
+        let inquiry = self.joining.admission.inquiries.remove(&link);
         let Some(Inquiry { applicant, greeting, greeted_on, .. }) = inquiry else { return };
         if self.links.get(greeted_on).is_none() {
             return;
@@ -97,7 +97,7 @@ impl Core {
             // The sender has become a member meanwhile, so newer messages may have overtaken its greeting.
             self.send_pong(greeted_on);
         } else if is_proven {
-            self.upkeep.admission.proven.insert(greeted_on, applicant);
+            self.joining.admission.proven.insert(greeted_on, applicant);
             self.receive_full(greeted_on, &greeting.header, greeting.body);
         } else {
             self.turn_away(greeted_on, applicant);
@@ -113,7 +113,7 @@ impl Core {
     }
 
     pub(in crate::membership) fn end_old_inquiries(&mut self) {
-        let (admission, links) = (&mut self.upkeep.admission, &self.links);
+        let (admission, links) = (&mut self.joining.admission, &self.links);
         admission.proven.retain(|id, _| links.get(*id).is_some());
         let is_over =
             |id: &LinkId| links.get(*id).is_none_or(|link| self.now.since(link.created) > CALL_MS);

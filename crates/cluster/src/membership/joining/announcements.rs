@@ -13,7 +13,8 @@ impl Core {
         self.search_seeds();
         self.end_old_inquiries();
         if self.is_review_due() {
-            self.keeping.knew_loading = self.may_vote_while_loading();
+            let knows_loading = self.may_vote_while_loading();
+            self.keepers.set_knew_loading(knows_loading);
             self.review_roster();
             self.review_rescue();
             self.review_removals();
@@ -58,7 +59,7 @@ impl Core {
     fn own_notice(&self) -> UpkeepNotice {
         let settings = &self.settings;
         let barrier = u16::try_from(settings.migration_barrier.max(1)).ok();
-        let invited = self.upkeep.replacement.and_then(|one| self.members.get(one.newcomer));
+        let invited = self.joining.replacement.and_then(|one| self.members.get(one.newcomer));
         UpkeepNotice {
             balances: settings.upkeep.balance,
             busy: self.is_busy(),
@@ -72,9 +73,9 @@ impl Core {
     pub(in crate::membership) fn is_busy(&self) -> bool {
         self.data.operator_present
             || self.is_tied_to_roster()
-            || self.ending
-            || self.manual.is_running()
-            || !self.imports.is_empty()
+            || self.election.is_ending()
+            || self.election.manual().is_running()
+            || !self.slots.imports().is_empty()
             || !self.members.migrating.is_empty()
             || !self.members.importing.is_empty()
     }

@@ -26,17 +26,17 @@ const DOUBLINGS_MAX: u32 = 8;
 impl Core {
     pub(in crate::membership) fn review_balance(&mut self) {
         if !self.members.me.is_replica() || !self.settings.upkeep.balance {
-            self.upkeep.balance = Balance::default();
+            self.joining.balance = Balance::default();
             return;
         }
         let fingerprint = self.calm_fingerprint();
-        let balance = &mut self.upkeep.balance;
+        let balance = &mut self.joining.balance;
         if fingerprint.is_none() || fingerprint != balance.fingerprint {
             balance.fingerprint = fingerprint;
             balance.stage = BalanceStage::Waiting { since: self.now };
             return;
         }
-        self.upkeep.balance.stage = match std::mem::take(&mut self.upkeep.balance.stage) {
+        self.joining.balance.stage = match std::mem::take(&mut self.joining.balance.stage) {
             BalanceStage::Waiting { since } if self.since(since) >= self.balance_delay() => {
                 self.plan_step()
             }
@@ -101,7 +101,7 @@ impl Core {
 
     fn plan_step(&mut self) -> BalanceStage {
         let cure = balance_plan::next_cure(&self.layout(), &self.barriers());
-        let balance = &mut self.upkeep.balance;
+        let balance = &mut self.joining.balance;
         let Some(cure) = cure.filter(|cure| cure.replica == self.members.me.id) else {
             *balance = Balance { fingerprint: balance.fingerprint, ..Balance::default() };
             return BalanceStage::Idle;
@@ -121,10 +121,10 @@ impl Core {
 
     fn take_step_if_clear(&mut self, cure: Cure, asked: Millis) -> BalanceStage {
         let Some(obstacle) = self.obstacle(asked) else { return self.take_step(cure) };
-        if self.upkeep.balance.obstacle.as_ref() != Some(&obstacle) {
+        if self.joining.balance.obstacle.as_ref() != Some(&obstacle) {
             let line = format!("Balancing waits, because {obstacle}. {}", cure.reason);
             self.log(LogLevel::Notice, line);
-            self.upkeep.balance.obstacle = Some(obstacle);
+            self.joining.balance.obstacle = Some(obstacle);
         }
         let due = self.now.saturating_add(RETRY_MS.max(self.per_node(RETRY_MS_PER_NODE)));
         BalanceStage::Planned { cure, due }
@@ -157,7 +157,7 @@ impl Core {
 
     fn take_step(&mut self, cure: Cure) -> BalanceStage {
         let reason = &cure.reason;
-        self.upkeep.balance.obstacle = None;
+        self.joining.balance.obstacle = None;
         let target = cure.moves_to.and_then(|id| self.members.get(self.members.key_of(id)?));
         if let Some((key, title)) = target.map(|node| (node.key, node.title())) {
             let line =
@@ -174,7 +174,7 @@ impl Core {
         }
         let timeout = i64::try_from(self.settings.manual_failover_timeout_ms).unwrap_or(i64::MAX);
         let pause = self.balance_delay().max(timeout.saturating_mul(2));
-        let balance = &mut self.upkeep.balance;
+        let balance = &mut self.joining.balance;
         balance.attempts = (balance.attempts + 1).min(DOUBLINGS_MAX);
         let due = self.now.saturating_add(pause.saturating_mul(1 << balance.attempts));
         balance.next_attempt = Some(due);

@@ -34,7 +34,7 @@ impl Core {
     }
 
     pub(in crate::membership) fn is_removed(&self, id: NodeId) -> bool {
-        self.settings.upkeep.secret.is_some() && self.upkeep.removals.removed.contains(&id)
+        self.settings.upkeep.secret.is_some() && self.joining.removals.removed.contains(&id)
     }
 
     /// An operator has removed this node, here or on another member.
@@ -43,10 +43,10 @@ impl Core {
         if self.settings.upkeep.secret.is_none() || is_member || self.is_removed(id) {
             return;
         }
-        let removed = &mut self.upkeep.removals.removed;
+        let removed = &mut self.joining.removals.removed;
         removed.push_back(id);
         removed.drain(..removed.len().saturating_sub(REMOVED_MAX));
-        let removals = &mut self.upkeep.removals;
+        let removals = &mut self.joining.removals;
         removals.places.extend(removals.forgotten_places.remove(&id));
         removals.places.drain(..removals.places.len().saturating_sub(REMOVED_MAX));
         self.save_unsynced();
@@ -54,7 +54,7 @@ impl Core {
 
     pub(in crate::membership) fn note_forgotten_place(&mut self, key: NodeKey) {
         if let Some(node) = self.members.get(key).filter(|_| self.has_keepers()) {
-            self.upkeep.removals.forgotten_places.insert(node.id, place_of(node));
+            self.joining.removals.forgotten_places.insert(node.id, place_of(node));
         }
     }
 
@@ -74,7 +74,7 @@ impl Core {
             return self.is_removed(id) || self.is_forgotten(id) && !is_replaced;
         }
         let is_refused = about.upkeep.is_some()
-            && self.upkeep.removals.places.contains(&place(about, host, header.bus_port))
+            && self.joining.removals.places.contains(&place(about, host, header.bus_port))
             && !self.is_greeting(host, header.bus_port);
         if is_refused {
             self.note_removed(id);
@@ -84,7 +84,7 @@ impl Core {
 
     /// Whether the sender of a message has a roster of this cluster, and so has been a member.
     pub(in crate::membership) fn has_shared_roster(&self, header: &Header) -> bool {
-        let founding = self.keeping.agent.last_roster().map(|roster| roster.founding);
+        let founding = self.keepers.agent().last_roster().map(|roster| roster.founding);
         founding == Some(header.roster.founding) && !flaws::has(Flaw::ReplacedNodeIsNotTold)
     }
 
@@ -95,15 +95,15 @@ impl Core {
 
     /// Whether a member has said that an operator has removed this node.
     pub(in crate::membership) fn is_removed_here(&self) -> bool {
-        self.upkeep.removals.reported_by.is_some_and(|key| self.members.get(key).is_some())
+        self.joining.removals.reported_by.is_some_and(|key| self.members.get(key).is_some())
     }
 
     /// A member's answer says whether this node is removed. A node that was added again may still be on old lists.
     pub(in crate::membership) fn removal_reported(&mut self, by: NodeKey, about: &Extensions) {
         if about.removed.contains(&self.my_id()) && !self.is_returning() {
-            self.upkeep.removals.reported_by = Some(by);
+            self.joining.removals.reported_by = Some(by);
         } else {
-            self.upkeep.removals.reported_by.take_if(|key| *key == by);
+            self.joining.removals.reported_by.take_if(|key| *key == by);
         }
     }
 
@@ -112,7 +112,7 @@ impl Core {
     fn leave_if_empty(&mut self) {
         let me = &self.members.me;
         if self.is_removed_here()
-            && self.upkeep.seeds.joined.is_some()
+            && self.joining.seeds.joined.is_some()
             && !self.data.operator_present
             && me.is_primary()
             && me.slots.is_empty()
@@ -129,7 +129,7 @@ impl Core {
     pub(in crate::membership) fn bans_again(&mut self, entry: &Gossip) -> bool {
         let is_stale = entry.flags & (flags::FAIL | flags::PFAIL) != 0 && self.is_removed(entry.id);
         if is_stale {
-            self.forgotten.insert(entry.id, self.now.saturating_add(self.ban_ms()));
+            self.joining.forgotten.insert(entry.id, self.now.saturating_add(self.ban_ms()));
         }
         is_stale
     }
@@ -137,28 +137,28 @@ impl Core {
     /// An operator adds a node, which may have been removed before.
     pub(in crate::membership) fn lift_ban(&mut self, id: NodeId) {
         let was_banned = self.is_forgotten(id);
-        self.forgotten.remove(&id);
+        self.joining.forgotten.remove(&id);
         if was_banned && self.settings.upkeep.secret.is_some() {
             let until = self.end_of_bans();
-            self.upkeep.removals.readmitted.insert(id, until);
+            self.joining.removals.readmitted.insert(id, until);
         }
     }
 
     pub(in crate::membership) fn is_readmitted(&self, id: NodeId) -> bool {
-        self.upkeep.removals.readmitted.contains_key(&id)
+        self.joining.removals.readmitted.contains_key(&id)
     }
 
     /// CLUSTER RESET.
     pub(in crate::membership) fn leave_cluster(&mut self) {
-        self.upkeep.removals = Default::default();
-        self.upkeep.removals.has_left = true;
+        self.joining.removals = Default::default();
+        self.joining.removals.has_left = true;
         self.topology_changed();
     }
 
     /// This node has completed a handshake, so it is part of a cluster.
     pub(in crate::membership) fn enter_cluster(&mut self) {
-        if std::mem::take(&mut self.upkeep.removals.has_left) {
-            self.upkeep.removals.returning_until = Some(self.end_of_bans());
+        if std::mem::take(&mut self.joining.removals.has_left) {
+            self.joining.removals.returning_until = Some(self.end_of_bans());
             self.topology_changed();
         }
     }
@@ -166,14 +166,14 @@ impl Core {
     /// Whether this node greets each member that it learns of as a new node does: with a MEET without gossip.
     pub(in crate::membership) fn is_returning(&self) -> bool {
         self.settings.upkeep.secret.is_some()
-            && self.upkeep.removals.returning_until.is_some_and(|until| self.now < until)
+            && self.joining.removals.returning_until.is_some_and(|until| self.now < until)
     }
 
     pub(in crate::membership) fn review_removals(&mut self) {
         self.leave_if_empty();
-        let (removals, members, now) = (&mut self.upkeep.removals, &self.members, self.now);
+        let (removals, members, now) = (&mut self.joining.removals, &self.members, self.now);
         removals.readmitted.retain(|_, until| *until > now);
-        removals.forgotten_places.retain(|id, _| self.forgotten.contains_key(id));
+        removals.forgotten_places.retain(|id, _| self.joining.forgotten.contains_key(id));
         let before = removals.removed.len() + removals.places.len();
         removals.removed.retain(|id| members.key_of(*id).is_none());
         if !removals.places.is_empty() {

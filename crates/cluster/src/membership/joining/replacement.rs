@@ -33,7 +33,7 @@ impl Core {
         if self.members.me.owns_slots() {
             self.pursue_replacement();
         } else {
-            self.upkeep.replacement = None;
+            self.joining.replacement = None;
             self.accept_invitation();
         }
         self.forget_namesakes();
@@ -60,14 +60,14 @@ impl Core {
 
     fn pursue_replacement(&mut self) {
         let me = Some(self.members.me.key);
-        let before = self.upkeep.replacement;
+        let before = self.joining.replacement;
         let newcomer = before.and_then(|one| self.members.get(one.newcomer));
         if let Some(newcomer) = newcomer.filter(|node| node.primary() == me && node.is_ok()) {
             // The failed node may only be down, and then has data that the new one lacks so far.
             let lost = before.and_then(|one| self.members.get(one.lost?));
             if newcomer.reports(status::REPLICATING) {
                 let titles = lost.map(|lost| (lost.key, lost.title(), newcomer.title()));
-                self.upkeep.replacement = None;
+                self.joining.replacement = None;
                 if let Some((key, old, new)) = titles {
                     self.forget_replaced(key, &old, &new);
                 }
@@ -76,7 +76,7 @@ impl Core {
         }
         let may_invite = !self.is_busy() && !self.is_cut_off();
         let next = may_invite.then(|| self.choose_replacement()).flatten();
-        self.upkeep.replacement = next;
+        self.joining.replacement = next;
         for changed in [before, next].into_iter().flatten().filter(|_| before != next) {
             self.send_ping(changed.newcomer, Kind::Ping);
         }

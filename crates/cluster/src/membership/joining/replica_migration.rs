@@ -28,16 +28,16 @@ impl Core {
 
     /// Notes since when primaries are without replicas, and moves there if this is the replica that can best be spared.
     pub(in crate::membership) fn consider_migration(&mut self) {
-        let Some(primary) = self.members.me.primary() else { return self.orphans.clear() };
+        let Some(primary) = self.members.me.primary() else { return self.joining.orphans.clear() };
         let orphans = self.members.orphans().iter().filter(|key| **key != primary);
-        if !orphans.clone().eq(self.orphans.keys()) {
-            let since = |key: &NodeKey| self.orphans.get(key).copied().unwrap_or(self.now);
-            self.orphans = orphans.map(|key| (*key, since(key))).collect();
+        if !orphans.clone().eq(self.joining.orphans.keys()) {
+            let since = |key: &NodeKey| self.joining.orphans.get(key).copied().unwrap_or(self.now);
+            self.joining.orphans = orphans.map(|key| (*key, since(key))).collect();
         }
-        if self.orphans.is_empty()
+        if self.joining.orphans.is_empty()
             || !self.settings.allow_replica_migration
             || self.is_tied_to_roster()
-            || self.availability.state != ClusterState::Ok
+            || self.detection.state() != ClusterState::Ok
         {
             return;
         }
@@ -46,7 +46,8 @@ impl Core {
         if siblings <= barrier.max(1) || !self.is_review_due() {
             return;
         }
-        let waited = self.orphans.iter().filter(|(_, since)| self.since(**since) > ORPHANED_MS_MIN);
+        let waited =
+            self.joining.orphans.iter().filter(|(_, since)| self.since(**since) > ORPHANED_MS_MIN);
         let target =
             waited.filter_map(|(key, _)| self.members.get(*key)).min_by_key(|node| node.id);
         let Some(node) = target.filter(|node| self.is_chosen_for(node, siblings)) else { return };

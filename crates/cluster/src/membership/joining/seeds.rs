@@ -54,14 +54,14 @@ impl Core {
             && me.is_primary()
             && me.slots.is_empty()
             && self.data.slots_with_keys.is_empty()
-            && !self.upkeep.removals.has_left
+            && !self.joining.removals.has_left
     }
 
     /// Whether this empty node may be about to replace a lost one. It cannot know that it had data before, so it counts as a
     /// spare only after the primaries have had time to notice a failure and to invite it.
     #[must_use]
     pub fn awaits_shard(&self) -> bool {
-        let seeds = &self.upkeep.seeds;
+        let seeds = &self.joining.seeds;
         let wait_ms = self.timeout().saturating_mul(2).saturating_add(INVITATION_MS);
         self.seeks_shard()
             && match seeds.joined {
@@ -78,7 +78,7 @@ impl Core {
         };
         let is_prolonged = self.awaits_shard()
             && (self.members.voters() == 0 || self.members.others().any(cannot_invite));
-        let seeds = &mut self.upkeep.seeds;
+        let seeds = &mut self.joining.seeds;
         if is_prolonged && seeds.joined.is_some() {
             seeds.joined = Some(self.now);
         }
@@ -99,21 +99,21 @@ impl Core {
     /// Has the seeds looked up if that is due.
     pub(in crate::membership) fn search_seeds(&mut self) {
         self.end_old_handshakes();
-        let seeds = &self.upkeep.seeds;
+        let seeds = &self.joining.seeds;
         let pause = if seeds.searches < QUICK_SEARCHES { SEARCH_MS } else { LATE_SEARCH_MS };
         if !self.has_seeds() || seeds.searched.is_some_and(|at| self.since(at) < pause) {
             return;
         }
-        if self.upkeep.seeds.searched.replace(self.now).is_none() {
+        if self.joining.seeds.searched.replace(self.now).is_none() {
             self.explain_staying_alone();
         }
         self.review_wait_for_shard();
         let is_missed = |node: &Node| !node.handshake && !self.is_reached(node);
         if !self.may_join() && !self.members.others().any(is_missed) {
-            self.upkeep.seeds.searches = 0;
+            self.joining.seeds.searches = 0;
             return;
         }
-        self.upkeep.seeds.searches = self.upkeep.seeds.searches.saturating_add(1);
+        self.joining.seeds.searches = self.joining.seeds.searches.saturating_add(1);
         for seed in self.settings.upkeep.seeds.clone() {
             match seed.host.parse() {
                 Ok(ip) => self.call_all(&[ip], seed.bus_port),
@@ -123,7 +123,7 @@ impl Core {
     }
 
     fn explain_staying_alone(&mut self) {
-        let why = if self.upkeep.removals.has_left {
+        let why = if self.joining.removals.has_left {
             "it was removed from its cluster with CLUSTER RESET"
         } else {
             "it has slots or keys of its own"
@@ -137,7 +137,7 @@ impl Core {
     }
 
     fn end_old_handshakes(&mut self) {
-        let (seeds, links) = (&mut self.upkeep.seeds, &self.links);
+        let (seeds, links) = (&mut self.joining.seeds, &self.links);
         seeds.challenges.retain(|id, _| links.get(*id).is_some());
         let is_over =
             |id: &LinkId| links.get(*id).is_none_or(|link| self.now.since(link.created) > CALL_MS);
@@ -147,7 +147,7 @@ impl Core {
     }
 
     fn end_call(&mut self, link: LinkId) {
-        self.upkeep.seeds.calls.remove(&link);
+        self.joining.seeds.calls.remove(&link);
         self.close_link(link);
     }
 
@@ -164,7 +164,7 @@ impl Core {
         let skip = self.rng.below_usize(addresses.len().max(1));
         for ip in addresses.iter().cycle().skip(skip).take(addresses.len()) {
             let (address, host) = (SocketAddr::new(*ip, port), Address::from(*ip));
-            let calls = &self.upkeep.seeds.calls;
+            let calls = &self.joining.seeds.calls;
             if calls.len() >= CALLS_MAX {
                 return;
             }
@@ -174,7 +174,7 @@ impl Core {
                 && !self.members.others().any(is_there)
             {
                 let link = self.links.add_call(self.now);
-                self.upkeep.seeds.calls.insert(link, Call { address, nonces: None });
+                self.joining.seeds.calls.insert(link, Call { address, nonces: None });
                 self.push(Action::Connect { link, host: ip.to_string(), port });
             }
         }
@@ -192,7 +192,7 @@ impl Core {
         link: LinkId,
         frame: &Decoded,
     ) -> bool {
-        match (frame, self.upkeep.seeds.calls.get(&link).copied()) {
+        match (frame, self.joining.seeds.calls.get(&link).copied()) {
             (Decoded::Introduction(message), Some(call)) => self.seed_answered(link, call, message),
             (Decoded::Introduction(message), None) => self.caller_asked(link, message),
             (_, Some(_)) => self.end_call(link),
@@ -206,11 +206,11 @@ impl Core {
         let Some((peer, local)) = self.links.get(link).and_then(|link| link.addresses) else {
             return;
         };
-        let challenge = self.upkeep.seeds.challenges.remove(&link);
+        let challenge = self.joining.seeds.challenges.remove(&link);
         let answer = match (message, challenge) {
             (Introduction::Hello, None) => {
-                let nonce = self.upkeep.seeds.draw_nonce();
-                self.upkeep.seeds.challenges.insert(link, nonce);
+                let nonce = self.joining.seeds.draw_nonce();
+                self.joining.seeds.challenges.insert(link, nonce);
                 Introduction::Challenge(nonce)
             }
             (Introduction::Proof { nonce, tag }, Some(seed)) => {
@@ -249,8 +249,8 @@ impl Core {
         let Some(secret) = self.settings.upkeep.secret.clone() else { return self.end_call(link) };
         match (message, call.nonces) {
             (Introduction::Challenge(seed), None) => {
-                let nonces = Nonces { seed: *seed, caller: self.upkeep.seeds.draw_nonce() };
-                self.upkeep.seeds.calls.insert(link, Call { nonces: Some(nonces), ..call });
+                let nonces = Nonces { seed: *seed, caller: self.joining.seeds.draw_nonce() };
+                self.joining.seeds.calls.insert(link, Call { nonces: Some(nonces), ..call });
                 let tag = secret.sign(&nonces, None);
                 self.send_introduction(link, Introduction::Proof { nonce: nonces.caller, tag });
             }
@@ -268,8 +268,8 @@ impl Core {
     }
 
     pub(in crate::membership) fn warn_of_secret(&mut self, subject: &str) {
-        if self.upkeep.seeds.warned.is_none_or(|at| self.since(at) >= WARN_MS) {
-            self.upkeep.seeds.warned = Some(self.now);
+        if self.joining.seeds.warned.is_none_or(|at| self.since(at) >= WARN_MS) {
+            self.joining.seeds.warned = Some(self.now);
             let line = format!(
                 "{subject} does not have this node's cluster-secret, and is ignored. Check cluster-secret and cluster-seeds on \
                  both nodes. Further cases are not logged for a minute."
@@ -287,7 +287,7 @@ impl Core {
                 let (id, host, port) = (seed.id, seed.host.as_str(), seed.port);
                 let line = format!("Joining the cluster of the seed {id} ({host}:{port}).");
                 self.log(LogLevel::Notice, line);
-                self.upkeep.seeds.joined = Some(self.now);
+                self.joining.seeds.joined = Some(self.now);
                 self.add_handshake(seed.host, seed.port, seed.bus_port, true);
                 // With Larder's extensions, the greeting shows that no operator has sent it.
                 self.members.others_mut().for_each(|node| node.status |= status::PRESENT);

@@ -12,22 +12,6 @@ use crate::membership::event::LinkId;
 use crate::membership::node::NodeKey;
 use crate::node_id::NodeId;
 
-#[derive(Clone, Debug, Default)]
-pub(in crate::membership) struct Upkeep {
-    pub seeds: Seeds,
-    pub admission: Admission,
-    pub removals: Removals,
-    pub balance: Balance,
-    /// On a primary: the new node that it has invited into its shard.
-    pub replacement: Option<Replacement>,
-}
-
-impl Upkeep {
-    pub fn new(nonce_key: Token) -> Upkeep {
-        Upkeep { seeds: Seeds { nonce_key, ..Seeds::default() }, ..Upkeep::default() }
-    }
-}
-
 /// The search for other nodes among the seeds.
 #[derive(Clone, Debug, Default)]
 pub(in crate::membership) struct Seeds {
@@ -51,6 +35,10 @@ pub(in crate::membership) struct Seeds {
 }
 
 impl Seeds {
+    pub fn new(nonce_key: Token) -> Seeds {
+        Seeds { nonce_key, ..Seeds::default() }
+    }
+
     /// Returns a nonce that no other node can predict.
     pub fn draw_nonce(&mut self) -> Token {
         self.nonces_drawn += 1;

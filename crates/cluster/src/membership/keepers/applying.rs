@@ -16,30 +16,31 @@ impl Core {
     /// Whether a roster is about this node's cluster. A stray node from another one must not take the slots of a whole cluster
     /// away.
     pub(super) fn is_own_cluster(&self, roster: &Roster) -> bool {
-        if self.keeping.agent.stamp().founding == roster.founding
-            || self.keeping.agent.shares_keeper_with(roster)
+        if self.keepers.agent.stamp().founding == roster.founding
+            || self.keepers.agent.shares_keeper_with(roster)
         {
             return true;
         }
         let me = self.members.me.key;
         let is_real =
-            |node: &&Node| node.owns_slots() && (node.key != me || self.presumed.is_none());
+            |node: &&Node| node.owns_slots() && (node.key != me || !self.slots.are_presumed());
         let mut owners = self.members.all().filter(is_real).peekable();
         let is_named = |node: &Node| roster.entry(node.id).or(roster.led_by(node.id)).is_some();
         owners.peek().is_none() || owners.any(is_named)
     }
 
     pub(in crate::membership) fn apply_roster(&mut self) {
-        let Some(roster) = self.keeping.agent.last_roster().cloned() else { return };
-        if self.keeping.applied.as_ref().is_some_and(|before| Arc::ptr_eq(before, &roster)) {
+        let Some(roster) = self.keepers.agent.last_roster().cloned() else { return };
+        if self.keepers.applied.as_ref().is_some_and(|before| Arc::ptr_eq(before, &roster)) {
             return;
         }
-        let before = self.keeping.note_applied().filter(|before| before.is_active());
+        let before = self.keepers.note_applied().filter(|before| before.is_active());
         let had = self.members.my_primary().map(|node| node.slots.clone()).unwrap_or_default();
-        let was_unconfirmed = self.keeping.orders.is_gated && self.keeping.orders.term == 0;
+        let was_unconfirmed = self.keepers.orders.is_gated && self.keepers.orders.term == 0;
         self.log_roster(before.as_deref(), &roster);
         self.current_epoch = self.current_epoch.max(roster.number);
-        (self.presumed, self.keeping.chore) = (None, None);
+        self.slots.set_presumed(false);
+        self.keepers.chore = None;
         self.appoint_keepers(&roster);
         self.assign_slots(&roster);
         self.remove_placeholders(&roster);
@@ -54,7 +55,8 @@ impl Core {
             self.follow_owner_of(&had);
         }
         if self.is_guarded() {
-            (self.availability.recovery, self.election) = (None, None);
+            self.restart.end_recovery();
+            self.election.abandon();
         } else if was_unconfirmed && self.members.me.is_primary() {
             // It has restarted, and must now compare its data with its replicas' as any primary does.
             self.begin_recovery();
@@ -162,10 +164,10 @@ impl Core {
     }
 
     fn take_appointed_role(&mut self) {
-        let Some(key) = self.members.key_of(self.keeping.agent.primary()) else { return };
+        let Some(key) = self.members.key_of(self.keepers.agent.primary()) else { return };
         if key != self.members.me.key {
             if self.members.me.primary() != Some(key) {
-                let primary = self.title_of(self.keeping.agent.primary());
+                let primary = self.title_of(self.keepers.agent.primary());
                 let line = format!("The keepers have made {primary} the primary of this shard");
                 self.log(LogLevel::Warning, line);
                 self.follow(key);
@@ -176,7 +178,7 @@ impl Core {
                 "{ELECTION_WON}: the keepers have made this node the primary, in term {term}."
             );
             self.log(LogLevel::Warning, line);
-            let is_own_term = self.keeping.agent.has_asked_for_term() || self.is_guarded();
+            let is_own_term = self.keepers.agent.has_asked_for_term() || self.is_guarded();
             if !is_own_term && !flaws::has(Flaw::AppointedNodeSkipsComparison) {
                 // An earlier process has won the term, and this one may have started from older files.
                 self.check_copy(self.shard_offset(), self.own_version());

@@ -18,9 +18,9 @@ pub(in crate::membership) enum Authority {
 
 impl Core {
     pub(in crate::membership) fn authority(&self) -> Authority {
-        match self.keeping.agent.roster() {
+        match self.keepers.agent.roster() {
             Some(_) => Authority::Roster,
-            None if self.keeping.agent.founder().is_some() => Authority::Nobody,
+            None if self.keepers.agent.founder().is_some() => Authority::Nobody,
             None => Authority::Votes,
         }
     }
@@ -35,7 +35,7 @@ impl Core {
     /// nothing.
     #[must_use]
     pub fn is_guarded(&self) -> bool {
-        self.keeping.agent.guarded_entry().is_some()
+        self.keepers.agent.guarded_entry().is_some()
     }
 
     /// Whether the claims, corrections and votes in a message count. Those of a node that still goes by a roster may be old.
@@ -45,7 +45,7 @@ impl Core {
 
     /// Whether a node is a primary whatever it says itself.
     pub(in crate::membership) fn is_appointed(&self, node: &Node) -> bool {
-        self.keeping.agent.roster().is_some_and(|roster| roster.led_by(node.id).is_some())
+        self.keepers.agent.roster().is_some_and(|roster| roster.led_by(node.id).is_some())
     }
 
     /// Whether the replicas of this shard find their next primary by rank and election.

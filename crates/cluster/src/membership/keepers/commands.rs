@@ -29,26 +29,26 @@ impl Core {
     pub(in crate::membership) fn take_command(&mut self, ticket: u64, command: Command) {
         let result = match self.try_command(&command, 0) {
             Ok(result) => result,
-            Err(_) if self.keeping.pending.len() >= PENDING_MAX => {
+            Err(_) if self.keepers.pending.len() >= PENDING_MAX => {
                 fail("Too many commands wait for the keepers. Try again later")
             }
             Err(request) => {
                 let since = self.now;
-                return self.keeping.pending.push(Pending { ticket, command, since, request });
+                return self.keepers.pending.push(Pending { ticket, command, since, request });
             }
         };
         self.push(Action::Reply { ticket, result });
     }
 
     pub(super) fn review_pending(&mut self) {
-        for mut pending in std::mem::take(&mut self.keeping.pending) {
+        for mut pending in std::mem::take(&mut self.keepers.pending) {
             let age = self.since(pending.since);
             let result = match self.try_command(&pending.command, age) {
                 Ok(result) => result,
                 Err(_) if age > PATIENCE_MS => fail(self.why_undecided()),
                 Err(request) => {
                     pending.request = request;
-                    self.keeping.pending.push(pending);
+                    self.keepers.pending.push(pending);
                     continue;
                 }
             };
@@ -57,7 +57,7 @@ impl Core {
     }
 
     fn why_undecided(&self) -> String {
-        let agent = &self.keeping.agent;
+        let agent = &self.keepers.agent;
         let entries = agent.roster().into_iter().flat_map(|roster| &roster.entries);
         let late = entries.filter(|entry| !entry.is_guarded()).map(|entry| entry.primary);
         let (who, nodes) = match agent.silent_keepers() {
@@ -131,14 +131,14 @@ impl Core {
                 let about = self.arriving_import(*name);
                 return Ok(about.map_or_else(|refusal| refusal, |it| self.request_from_keepers(it)));
             }
-            Command::DropImport(name) => self.keeping.agent.abandon_import(*name),
+            Command::DropImport(name) => self.keepers.agent.abandon_import(*name),
             Command::OfferSlots { about, target } => {
                 let patience = self.manual_failover_ms();
-                self.keeping.agent.offer_slots(about.clone(), *target, patience);
+                self.keepers.agent.offer_slots(about.clone(), *target, patience);
                 return Ok(ok());
             }
             Command::KeepSlots { slots, .. } => {
-                self.keeping.agent.withdraw_slots(slots);
+                self.keepers.agent.withdraw_slots(slots);
                 return Ok(ok());
             }
             _ => {}
@@ -147,7 +147,7 @@ impl Core {
     }
 
     fn why_bound(&self) -> String {
-        let founder = self.keeping.agent.founder().map(|id| self.title_of(id)).unwrap_or_default();
+        let founder = self.keepers.agent.founder().map(|id| self.title_of(id)).unwrap_or_default();
         format!(
             "Node {founder} is switching keepers on. Try again. If that node is gone for good, send CLUSTER KEEPERS OFF to every \
              other node"
@@ -164,7 +164,7 @@ impl Core {
 
     /// The greatest epoch, if this node can stop voting for a founder that sees the slots as in `layout`.
     pub(super) fn readiness_for_keepers(&self, layout: u64) -> Result<u64, Objection> {
-        if !self.imports.is_empty() || self.check_no_open_slots().is_err() {
+        if !self.slots.imports().is_empty() || self.check_no_open_slots().is_err() {
             return Err(Objection::Moving);
         }
         let agrees = Draft::digest(&self.present_entries()) == layout;
@@ -209,16 +209,16 @@ impl Core {
     }
 
     fn switch_keepers_on(&mut self) -> Step {
-        if let Some((node, why)) = self.keeping.agent.take_founding_failure() {
+        if let Some((node, why)) = self.keepers.agent.take_founding_failure() {
             return Ok(fail(format!("Node {} {why}", self.title_of(node))));
         }
-        match (self.authority(), self.keeping.agent.founder()) {
+        match (self.authority(), self.keepers.agent.founder()) {
             (Authority::Roster, _) => Ok(ok()),
             (_, Some(founder)) if founder == self.my_id() => Err(None),
             (_, Some(_)) => Ok(fail(self.why_bound())),
             (_, None) => match self.draft() {
                 Ok(draft) => {
-                    self.keeping.agent.found(draft);
+                    self.keepers.agent.found(draft);
                     Err(None)
                 }
                 Err(error) => Ok(Err(error)),
@@ -227,12 +227,12 @@ impl Core {
     }
 
     fn switch_keepers_off(&mut self) -> Step {
-        match self.keeping.agent.roster().map(|roster| roster.mode) {
+        match self.keepers.agent.roster().map(|roster| roster.mode) {
             Some(Mode::NoLoss) => Ok(fail("No-loss mode needs the keepers. Switch it off first")),
             Some(Mode::Keepers | Mode::Off) => Err(Some(Request::Mode(Mode::Off))),
-            None if self.keeping.agent.founder() == Some(self.my_id()) => Err(None),
+            None if self.keepers.agent.founder() == Some(self.my_id()) => Err(None),
             None => {
-                self.keeping.agent.break_bond();
+                self.keepers.agent.break_bond();
                 self.save_now();
                 Ok(ok())
             }
@@ -240,7 +240,7 @@ impl Core {
     }
 
     pub(in crate::membership) fn switch_no_loss(&mut self, on: bool) -> Step {
-        let Some(roster) = self.keeping.agent.roster() else {
+        let Some(roster) = self.keepers.agent.roster() else {
             let needs = "No-loss mode needs keepers. Send CLUSTER KEEPERS ON first";
             return Ok(if on { fail(needs) } else { ok() });
         };
@@ -281,7 +281,7 @@ impl Core {
         if self.is_guarded() {
             self.check_options()?;
         }
-        Ok(self.keeping.agent.begin_link().map(|own| own.to_string()).unwrap_or_default())
+        Ok(self.keepers.agent.begin_link().map(|own| own.to_string()).unwrap_or_default())
     }
 
     /// A slot moves whole, and only its source can start that. The other steps of a move key by key merely confirm.
@@ -304,7 +304,7 @@ impl Core {
     }
 
     fn accept_loss(&self) -> Step {
-        let agent = &self.keeping.agent;
+        let agent = &self.keepers.agent;
         if agent.orders().term != 0 {
             return Ok(ok());
         }
@@ -329,8 +329,8 @@ impl Core {
 
     /// Before a node replicates another primary, or none: the reason against it, if there is one.
     fn leave_shard(&self) -> Result<Option<CommandError>, Option<Request>> {
-        let agent = &self.keeping.agent;
-        if self.has_empty_entry() && self.imports.is_empty() {
+        let agent = &self.keepers.agent;
+        if self.has_empty_entry() && self.slots.imports().is_empty() {
             return Err(Some(Request::Remove(self.my_id())));
         }
         if agent.is_proposing() {
@@ -348,7 +348,7 @@ impl Core {
     /// Before a node is forgotten: the reason against it, if there is one.
     fn release_node(&self, id: &str) -> Result<Option<CommandError>, Option<Request>> {
         let id = NodeId::parse(id.as_bytes()).filter(|id| *id != self.my_id());
-        let Some((id, roster)) = id.zip(self.keeping.agent.roster()) else { return Ok(None) };
+        let Some((id, roster)) = id.zip(self.keepers.agent.roster()) else { return Ok(None) };
         let refuse =
             |why: &str| Ok(Some(CommandError(format!("Node {} {why}", self.title_of(id)))));
         match roster.led_by(id) {
@@ -367,7 +367,7 @@ impl Core {
 
     /// Waits until this primary has an entry that slots can move to.
     fn enter_roster(&self) -> Result<(), Option<Request>> {
-        let agent = &self.keeping.agent;
+        let agent = &self.keepers.agent;
         let is_no_loss = agent.roster().is_some_and(|roster| roster.mode == Mode::NoLoss);
         match agent.entry() {
             None => Err(Some(Request::Enter)),

@@ -10,14 +10,14 @@ use crate::slot_import::SlotImport;
 impl Core {
     /// At the start: the previous process may have told the source that it is ready.
     pub(super) fn resume_imports(&mut self) {
-        let complete = self.imports.iter().filter(|import| import.stage.is_complete());
+        let complete = self.slots.imports().iter().filter(|import| import.stage.is_complete());
         for import in complete.filter(|_| self.members.me.is_primary()) {
-            self.keeping.agent.inherit_import(import.about.clone());
+            self.keepers.agent.inherit_import(import.about.clone());
         }
     }
 
     pub(super) fn arriving_import(&self, name: NodeId) -> Result<SlotImport, Reply> {
-        let mut imports = self.imports.iter().filter(|_| self.members.me.is_primary());
+        let mut imports = self.slots.imports().iter().filter(|_| self.members.me.is_primary());
         let import = imports.find(|one| one.about.name == name && one.stage == Stage::Arriving);
         let gone = || fail("There is no such slot migration any more");
         import.map(|import| import.about.clone()).ok_or_else(gone)
@@ -27,17 +27,17 @@ impl Core {
     pub(super) fn request_from_keepers(&mut self, about: SlotImport) -> Reply {
         self.set_stage(about.name, Stage::Complete);
         let patience = self.manual_failover_ms();
-        self.keeping.agent.request_slots(about, self.data.offset, patience);
+        self.keepers.agent.request_slots(about, self.data.offset, patience);
         self.save_now();
         ok()
     }
 
     pub(in crate::membership) fn review_imports_by_roster(&mut self) {
-        for import in self.imports.clone() {
+        for import in self.slots.imports().to_vec() {
             let (name, slots) = (import.about.name, &import.about.slots);
             let source = self.members.key_of(import.about.source);
             let has_failed = || match import.stage.is_complete() {
-                true => !self.keeping.agent.awaits_slots(name),
+                true => !self.keepers.agent.awaits_slots(name),
                 false => slots.iter().any(|slot| self.members.owner(slot) != source),
             };
             if self.members.my_primary().is_some_and(|node| node.slots.intersects(slots)) {
@@ -50,7 +50,7 @@ impl Core {
 
     /// Keepers were switched off, so no move that they were to decide can succeed.
     pub(super) fn drop_all_imports(&mut self) {
-        for import in self.imports.clone() {
+        for import in self.slots.imports().to_vec() {
             match self.members.me.is_primary() {
                 true => self.drop_import(import.about.name),
                 false => self.set_stage(import.about.name, Stage::Arriving),

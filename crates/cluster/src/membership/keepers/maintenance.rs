@@ -12,16 +12,19 @@ const GONE_TIMEOUTS: i64 = 10;
 
 impl Core {
     pub(in crate::membership) fn review_roster(&mut self) {
-        self.keeping.chore = self.next_chore();
+        self.keepers.chore = self.next_chore();
     }
 
     fn next_chore(&self) -> Option<Request> {
-        let (roster, me) = (self.keeping.agent.roster()?, &self.members.me);
+        let (roster, me) = (self.keepers.agent.roster()?, &self.members.me);
         if self.members.others().any(|node| node.is_ok() && self.has_rival_roster(node)) {
             return self.has_most_keepers().then_some(Request::Renew);
         }
-        if self.has_empty_entry() && self.imports.is_empty() && self.departed.slots.is_empty() {
-            return self.keeping.pending.is_empty().then_some(Request::Remove(me.id));
+        if self.has_empty_entry()
+            && self.slots.imports().is_empty()
+            && self.slots.departed().is_empty()
+        {
+            return self.keepers.pending.is_empty().then_some(Request::Remove(me.id));
         }
         // One keeper does it, or two with different views would undo each other's work.
         let first = self.members.by_id().find(|node| node.is_voter() && node.is_ok())?;
@@ -40,7 +43,7 @@ impl Core {
     fn has_most_keepers(&self) -> bool {
         let shares = |node: &Node| {
             node.key == self.members.me.key
-                || node.failover.is_some_and(|it| it.roster == self.keeping.fingerprint)
+                || node.failover.is_some_and(|it| it.roster == self.keepers.fingerprint)
         };
         let keepers = || self.members.all().filter(|node| node.is_voter() && node.is_ok());
         2 * keepers().filter(|node| shares(node)).count() >= keepers().count()
@@ -48,18 +51,18 @@ impl Core {
 
     /// Whether the roster names this node as a primary without slots.
     pub(super) fn has_empty_entry(&self) -> bool {
-        let own = self.keeping.agent.roster().and_then(|roster| roster.led_by(self.my_id()));
+        let own = self.keepers.agent.roster().and_then(|roster| roster.led_by(self.my_id()));
         own.is_some_and(|entry| entry.slots.is_empty())
     }
 
     /// Whether the roster names this node as a primary without slots, or may be about to name it. It must then stay in its shard.
     pub(in crate::membership) fn is_tied_to_roster(&self) -> bool {
-        self.has_empty_entry() || self.keeping.agent.is_proposing()
+        self.has_empty_entry() || self.keepers.agent.is_proposing()
     }
 
     /// The best keepers among the nodes other than `leaving`; `None` if there are too few.
     pub(super) fn place_keepers(&self, leaving: Option<NodeId>) -> Option<Vec<NodeId>> {
-        let founding = self.keeping.agent.roster().map(|roster| roster.founding);
+        let founding = self.keepers.agent.roster().map(|roster| roster.founding);
         let is_able = |node: &&Node| match node.health {
             _ if node.key == self.members.me.key => true,
             _ if node.handshake || Some(node.id) == leaving => false,

@@ -13,7 +13,7 @@ use crate::roster::Mode;
 impl Core {
     /// CLUSTER KEEPERS ACCEPT-LOSS.
     pub(in crate::membership) fn abandon_keepers(&mut self) -> Reply {
-        let Some(roster) = self.keeping.agent.roster() else { return fail("Keepers are off") };
+        let Some(roster) = self.keepers.agent.roster() else { return fail("Keepers are off") };
         let answers = |node: &&Node| {
             node.key == self.members.me.key || (node.is_ok() && self.is_in_contact(node))
         };
@@ -23,29 +23,29 @@ impl Core {
                 "Most keepers have answered lately, so no loss needs to be accepted. Try again if they have just failed",
             );
         }
-        self.keeping.rescued_mode = Some(roster.mode);
-        self.keeping.agent.abandon_keepers();
+        self.keepers.rescued_mode = Some(roster.mode);
+        self.keepers.agent.abandon_keepers();
         self.apply_roster();
         ok()
     }
 
     /// Takes the next step back to the mode from before a rescue.
     pub(in crate::membership) fn review_rescue(&mut self) {
-        let Some(mode) = self.keeping.rescued_mode else { return };
-        match (self.authority(), self.keeping.agent.roster().map(|roster| roster.mode)) {
+        let Some(mode) = self.keepers.rescued_mode else { return };
+        match (self.authority(), self.keepers.agent.roster().map(|roster| roster.mode)) {
             (Authority::Votes, _) if !self.is_busy() && self.have_all_returned() => {
-                self.keeping.agent.take_founding_failure();
+                self.keepers.agent.take_founding_failure();
                 if let Ok(draft) = self.draft() {
                     let line =
                         "All nodes have returned after the rescue. Switching the keepers on again.";
                     self.log(LogLevel::Notice, line.to_owned());
-                    self.keeping.agent.found(draft);
+                    self.keepers.agent.found(draft);
                 }
             }
             (_, Some(present)) if present == mode || present == Mode::NoLoss => self.end_rescue(),
             (_, Some(_)) => {
                 if let Err(Some(request)) = self.switch_no_loss(true) {
-                    self.keeping.chore = Some(request);
+                    self.keepers.chore = Some(request);
                 }
             }
             (_, None) => {}
@@ -53,7 +53,7 @@ impl Core {
     }
 
     pub(in crate::membership) fn end_rescue(&mut self) {
-        if self.keeping.rescued_mode.take().is_some() {
+        if self.keepers.rescued_mode.take().is_some() {
             self.save_soon();
         }
     }

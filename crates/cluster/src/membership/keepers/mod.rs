@@ -3,6 +3,15 @@
 //! Terms are roster numbers and serve as config epochs, so clients and tools see nothing new. Without no-loss mode, the usual
 //! failure detection and ranking choose which replica asks the keepers. Replica migration and balancing stay on in both modes:
 //! a replica that moves takes a new life.
+//!
+//! | State | Module |
+//! |---|---|
+//! | The primaries' votes decide, or the keepers' roster does | `authority` |
+//! | A newer roster has been learned, and roles and slots must follow it | `applying` |
+//! | An operator's command waits for the keepers' decision | `commands` |
+//! | The last step of a slot move waits for that decision | `imports` |
+//! | This node wants a change that keeps the roster in shape | `maintenance` |
+//! | An operator has overridden keepers that lost their majority, and their mode is yet to be restored | `majority_loss` |
 
 mod applying;
 pub(super) mod authority;
@@ -29,12 +38,12 @@ use crate::slot_import::render_slots;
 impl Core {
     /// At the start, once nodes.conf is restored.
     pub(super) fn start_agent(&mut self, saved: Option<Saved>, seed: u64) {
-        self.keeping.agent = match self.is_loading() {
+        self.keepers.agent = match self.is_loading() {
             true => Agent::while_loading(self.my_id(), saved, self.facts(), seed),
             false => Agent::new(self.my_id(), saved, self.data.loaded, self.facts(), seed),
         };
-        self.keeping.note_applied();
-        if let Some(roster) = self.keeping.agent.roster().cloned() {
+        self.keepers.note_applied();
+        if let Some(roster) = self.keepers.agent.roster().cloned() {
             self.appoint_keepers(&roster);
             self.resume_imports();
         }
@@ -42,23 +51,23 @@ impl Core {
 
     /// Whether CLUSTER RESET must give this node a new ID, because it forgets what it has promised under the old one.
     pub(super) fn has_promised(&self) -> bool {
-        self.keeping.agent.stamp().is_active
+        self.keepers.agent.stamp().is_active
     }
 
     /// The node has left its cluster, and may have a new ID.
     pub(super) fn reset_agent(&mut self) {
-        let failures = self.keeping.orders.failures + u64::from(self.keeping.orders.is_gated);
-        self.keeping.agent = idle_agent(self.my_id(), self.now, self.rng.next_u64());
-        self.keeping.agent.continue_failures(failures);
-        self.keeping.note_applied();
-        (self.keeping.chore, self.keeping.rescued_mode) = (None, None);
+        let failures = self.keepers.orders.failures + u64::from(self.keepers.orders.is_gated);
+        self.keepers.agent = idle_agent(self.my_id(), self.now, self.rng.next_u64());
+        self.keepers.agent.continue_failures(failures);
+        self.keepers.note_applied();
+        (self.keepers.chore, self.keepers.rescued_mode) = (None, None);
         self.members.me.keeper = None;
     }
 
     fn facts(&self) -> Facts {
         let me = &self.members.me;
         // A member that is loading will report its offset, so the wait for a silent one has not begun.
-        let awaits_load = self.keeping.agent.is_comparing() && self.has_loading_copy();
+        let awaits_load = self.keepers.agent.is_comparing() && self.has_loading_copy();
         Facts {
             now: self.now,
             timeout_ms: self.timeout(),
@@ -69,7 +78,9 @@ impl Core {
             syncs: self.data.syncs,
             has_aof: self.data.has_aof,
             is_fit: !self.is_cut_off() && !self.is_recovering() && !awaits_load,
-            may_stand: !self.settings.replica_no_failover && !self.ending && !self.data.cannot_save,
+            may_stand: !self.settings.replica_no_failover
+                && !self.election.is_ending()
+                && !self.data.cannot_save,
             ungranted: self.ungranted_primaries(),
             request: self.has_keepers().then(|| self.request()).flatten(),
         }
@@ -82,33 +93,33 @@ impl Core {
         if self.members.me.is_replica() && self.asks_for_shard() {
             return Some(Request::TakeOver { accept_loss: false });
         }
-        let asked = self.keeping.pending.iter().find_map(|pending| pending.request.as_ref());
-        asked.or(self.keeping.chore.as_ref()).cloned()
+        let asked = self.keepers.pending.iter().find_map(|pending| pending.request.as_ref());
+        asked.or(self.keepers.chore.as_ref()).cloned()
     }
 
     /// Lets the agent act on the present state. Part of every event.
     pub(super) fn advance_agent(&mut self) {
         self.review_pending();
         let facts = self.facts();
-        self.keeping.agent.advance(facts);
+        self.keepers.agent.advance(facts);
         // This node's own vote may have completed a decision.
         self.apply_roster();
         // The header of a request must not tell of anything that is still to be saved.
         if !self.awaits_save() {
-            for (id, request) in self.keeping.agent.early_requests() {
+            for (id, request) in self.keepers.agent.early_requests() {
                 let links = self.roster_links(self.members.key_of(id));
                 self.output.ready.extend(roster_sends(self.header(), &links, &request));
             }
         }
-        if self.keeping.agent.must_save() {
+        if self.keepers.agent.must_save() {
             self.save_epochs();
         }
-        let frozen = self.keeping.agent.frozen_slots();
-        if frozen != self.keeping.frozen {
-            self.keeping.frozen = frozen;
+        let frozen = self.keepers.agent.frozen_slots();
+        if frozen != self.keepers.frozen {
+            self.keepers.frozen = frozen;
             self.output.table_changed = true;
         }
-        while let Some(output) = self.keeping.agent.poll() {
+        while let Some(output) = self.keepers.agent.poll() {
             let (to, message) = match output {
                 Output::Send(id, message) => (Vec::from_iter(self.members.key_of(id)), message),
                 Output::Broadcast(message) => (self.members.other_keys(), message),
@@ -130,9 +141,9 @@ impl Core {
     /// The orders for the data plane, if they have changed and are of this kind. A gate shuts before the node becomes a
     /// primary, and opens after it has become a replica.
     pub(super) fn publish_orders(&mut self, is_gated: bool) {
-        let orders = self.keeping.agent.orders();
-        if orders.is_gated == is_gated && *orders != self.keeping.orders {
-            self.keeping.orders = orders.clone();
+        let orders = self.keepers.agent.orders();
+        if orders.is_gated == is_gated && *orders != self.keepers.orders {
+            self.keepers.orders = orders.clone();
             self.output.ready.push_back(Action::Obey(orders.clone()));
         }
     }
@@ -146,7 +157,7 @@ impl Core {
     /// Sends the roster to a node that is behind. It goes on the link of that node's message, ahead of any answer: an answer
     /// lets a primary serve again.
     pub(super) fn update_roster_of(&mut self, link: LinkId, header: &Header) {
-        let update = self.keeping.agent.update_for(header.roster);
+        let update = self.keepers.agent.update_for(header.roster);
         if let Some(update) = update.filter(|_| header.status & status::PRESENT != 0) {
             self.send_roster_message(&[link], &update);
         }
@@ -165,18 +176,18 @@ impl Core {
         // An earlier message of the same read may have changed this node's role.
         self.advance_agent();
         if self.rivals().any(|node| node.key == sender) {
-            self.keeping.agent.yield_to_rival(&message);
+            self.keepers.agent.yield_to_rival(&message);
         }
         match message {
             Message::Bind { founding, layout } => {
                 let verdict = self.readiness_for_keepers(layout);
-                self.keeping.agent.bind(header.sender, founding, verdict);
+                self.keepers.agent.bind(header.sender, founding, verdict);
             }
             Message::WasInSync { term } => self.vouched_for(header.sender, term),
             Message::Prepare { .. } | Message::Accept { .. }
                 if !self.may_vote() || self.may_have_more_than(sender) => {}
             Message::Chosen(roster) if !self.is_own_cluster(&roster) => {}
-            message => self.keeping.agent.receive(self.now, header.sender, header.roster, message),
+            message => self.keepers.agent.receive(self.now, header.sender, header.roster, message),
         }
         self.apply_roster();
     }
@@ -193,7 +204,7 @@ impl Core {
     /// The state of keepers and no-loss mode; `None` while keepers are off.
     #[must_use]
     pub fn roster_status(&self) -> Option<RosterStatus> {
-        let agent = &self.keeping.agent;
+        let agent = &self.keepers.agent;
         let (roster, members) = (agent.roster()?, agent.entry().map(|entry| &entry.members));
         Some(RosterStatus {
             number: roster.number,
@@ -206,7 +217,7 @@ impl Core {
 
     /// CLUSTER ROSTER.
     pub(super) fn describe_roster(&self) -> Value {
-        let Some(roster) = self.keeping.agent.roster() else { return Value::Null };
+        let Some(roster) = self.keepers.agent.roster() else { return Value::Null };
         let id = |id: &NodeId| Value::Text(id.to_string());
         let number = |number: u64| Value::Int(i64::try_from(number).unwrap_or(i64::MAX));
         let shards = roster.entries.iter().map(|entry| {

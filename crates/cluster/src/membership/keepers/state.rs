@@ -1,6 +1,5 @@
-//! What the core holds for keepers and no-loss mode. The module `keepers` works on it.
+//! What the core holds for keepers and no-loss mode.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use larder_base::time::Millis;
@@ -9,34 +8,26 @@ use crate::SlotSet;
 use crate::membership::action::CommandError;
 use crate::membership::event::Command;
 use crate::node_id::NodeId;
-use crate::replication::Version;
-use crate::roster::{Agent, Facts, Mode, Orders, Request, Roster};
+use crate::nodes_conf::NodesConf;
+use crate::roster::{Agent, Facts, Mode, Orders, Report, Request, Roster};
 
 #[derive(Clone, Debug)]
-pub(in crate::membership) struct Keeping {
-    pub agent: Agent,
+pub(in crate::membership) struct Keepers {
+    pub(super) agent: Agent,
     /// The roster that roles and slots were last taken from.
-    pub applied: Option<Arc<Roster>>,
+    pub(super) applied: Option<Arc<Roster>>,
     /// Its number and digest.
-    pub fingerprint: (u64, u64),
+    pub(super) fingerprint: (u64, u64),
     /// What the data plane was last told.
-    pub orders: Orders,
-    pub frozen: SlotSet,
-    pub pending: Vec<Pending>,
+    pub(super) orders: Orders,
+    pub(super) frozen: SlotSet,
+    pub(super) pending: Vec<Pending>,
     /// A change that this node wants for the upkeep of the roster.
-    pub chore: Option<Request>,
+    pub(super) chore: Option<Request>,
     /// The mode that this node restores after its rescue.
-    pub rescued_mode: Option<Mode>,
+    pub(super) rescued_mode: Option<Mode>,
     /// At the last review, or according to nodes.conf, all members knew what a loading node is.
-    pub knew_loading: bool,
-}
-
-/// What the module `loading` remembers.
-#[derive(Clone, Copy, Debug, Default)]
-pub(in crate::membership) struct Loading {
-    /// The first version that this node has heard from its primary.
-    pub primary_version: Option<Version>,
-    pub has_stopped: bool,
+    pub(super) knew_loading: bool,
 }
 
 /// A command that waits for the keepers.
@@ -48,11 +39,11 @@ pub(in crate::membership) struct Pending {
     pub request: Option<Request>,
 }
 
-impl Keeping {
-    pub fn new(me: NodeId, now: Millis) -> Keeping {
+impl Keepers {
+    pub fn new(me: NodeId, now: Millis) -> Keepers {
         let agent = idle_agent(me, now, 0);
         let (orders, frozen) = (Orders::default(), SlotSet::new());
-        Keeping {
+        Keepers {
             agent,
             applied: None,
             fingerprint: (0, 0),
@@ -65,8 +56,52 @@ impl Keeping {
         }
     }
 
+    pub const fn agent(&self) -> &Agent {
+        &self.agent
+    }
+
+    pub const fn orders(&self) -> &Orders {
+        &self.orders
+    }
+
+    pub const fn fingerprint(&self) -> (u64, u64) {
+        self.fingerprint
+    }
+
+    pub const fn frozen(&self) -> &SlotSet {
+        &self.frozen
+    }
+
+    pub const fn knew_loading(&self) -> bool {
+        self.knew_loading
+    }
+
+    pub const fn set_knew_loading(&mut self, knew_loading: bool) {
+        self.knew_loading = knew_loading;
+    }
+
+    pub fn take_report(&mut self, now: Millis, report: &Report) {
+        self.agent.take_report(now, report);
+    }
+
+    /// A node has refused a connection.
+    pub fn refused_by(&mut self, id: NodeId) {
+        self.agent.refused_by(id);
+    }
+
+    pub fn save(&self, conf: &mut NodesConf) {
+        conf.rescued_mode = self.rescued_mode;
+        conf.roster = self.agent.saved().cloned();
+    }
+
+    /// The agent gets its roster only when it starts, because it needs the restored nodes.
+    pub const fn restore(&mut self, conf: &NodesConf) {
+        self.rescued_mode = conf.rescued_mode;
+        self.knew_loading = conf.may_vote_while_loading;
+    }
+
     /// Notes the agent's newest roster as applied, and returns the one before.
-    pub fn note_applied(&mut self) -> Option<Arc<Roster>> {
+    pub(super) fn note_applied(&mut self) -> Option<Arc<Roster>> {
         let roster = self.agent.last_roster().cloned();
         self.fingerprint = roster.as_ref().map_or((0, 0), |it| (it.number, it.digest()));
         std::mem::replace(&mut self.applied, roster)
@@ -112,21 +147,4 @@ pub struct RosterStatus {
     pub members: Vec<NodeId>,
     /// This node holds every acknowledged write of its shard.
     pub is_member: bool,
-}
-
-/// What `shard_restart` remembers.
-#[derive(Clone, Debug)]
-pub(in crate::membership) struct Revival {
-    /// When this process started.
-    pub started: Millis,
-    /// On a keeper: the nodes that have their shard's data, and when that was last seen.
-    pub in_sync: BTreeMap<NodeId, Millis>,
-    /// On a replica: the keepers that vouch for it, and until when.
-    pub vouchers: BTreeMap<NodeId, Millis>,
-}
-
-impl Revival {
-    pub const fn new(started: Millis) -> Revival {
-        Revival { started, in_sync: BTreeMap::new(), vouchers: BTreeMap::new() }
-    }
 }

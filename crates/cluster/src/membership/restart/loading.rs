@@ -9,10 +9,10 @@
 
 use larder_base::time::Millis;
 
+use super::Loading;
 use crate::bus::{Header, status};
 use crate::membership::action::Action;
 use crate::membership::core::{Core, Start};
-use crate::membership::keepers::state::Loading;
 use crate::membership::node::{Node, NodeKey};
 use crate::membership::settings::Settings;
 use crate::nodes_conf::NodesConf;
@@ -34,21 +34,22 @@ impl Core {
     /// Whether this loading node has learned of a role that needs its data. The runtime must then close the bus port.
     #[must_use]
     pub fn has_stopped_voting(&self) -> bool {
-        self.loading.is_some_and(|it| it.has_stopped)
+        self.restart.loading.is_some_and(|it| it.has_stopped)
     }
 
     pub(in crate::membership) const fn is_loading(&self) -> bool {
-        self.loading.is_some()
+        self.restart.loading.is_some()
     }
 
     /// Ends an event of a loading node. If it must stop, it does so as if it had crashed before that event.
     pub(in crate::membership) fn restrict_actions(&mut self) {
-        let Some(Loading { primary_version, has_stopped }) = self.loading else { return };
+        let Some(Loading { primary_version, has_stopped }) = self.restart.loading else { return };
         let has_stopped = has_stopped || !self.members.me.is_replica() || !self.has_keepers();
         // A primary that has restarted may have less than this node.
         let primary = self.followed_node().filter(|it| !it.reports(status::RECOVERING));
         let heard = primary.and_then(|primary| self.version_of(primary));
-        self.loading = Some(Loading { primary_version: primary_version.or(heard), has_stopped });
+        self.restart.loading =
+            Some(Loading { primary_version: primary_version.or(heard), has_stopped });
         if has_stopped {
             self.output.ready.clear();
         }
@@ -72,9 +73,9 @@ impl Core {
         let is_new_copy = !node.is_loading() && node.about.shard_id == shard;
         self.output.nodes_changed = true;
         self.push(Action::SettingsSummaryChanged);
-        if is_new_copy && !self.manual.is_running() {
+        if is_new_copy && !self.election.manual().is_running() {
             // A candidate's wait for better copies may have run out while this one could not be compared.
-            (self.election, self.candidate_since, self.lost_elections) = (None, None, 0);
+            self.election.withdraw();
         }
     }
 
@@ -89,7 +90,7 @@ impl Core {
     /// Whether a candidate for this loading node's own shard may lack writes that are in its files. Those end before the first
     /// version that it has heard from its primary. In no-loss mode, every member has all acknowledged writes.
     pub(in crate::membership) fn may_have_more_than(&self, sender: NodeKey) -> bool {
-        let (Some(loading), Some(node)) = (self.loading, self.members.get(sender)) else {
+        let (Some(loading), Some(node)) = (self.restart.loading, self.members.get(sender)) else {
             return false;
         };
         let has_all = loading.primary_version.is_some_and(|it| self.version_of(node) >= Some(it));
@@ -102,7 +103,7 @@ impl Core {
 
     /// Whether this loading node has seen no write of its primary.
     pub(in crate::membership) fn has_missed_nothing(&self, primary: &Node) -> bool {
-        let first = self.loading.and_then(|it| it.primary_version);
+        let first = self.restart.loading.and_then(|it| it.primary_version);
         first.is_some() && first == self.version_of(primary)
     }
 
@@ -116,6 +117,6 @@ impl Core {
     pub(in crate::membership) fn may_vote_while_loading(&self) -> bool {
         let mut members = self.members.others().filter(|node| !node.handshake);
         self.has_keepers()
-            && members.all(|node| node.knows_loading().unwrap_or(self.keeping.knew_loading))
+            && members.all(|node| node.knows_loading().unwrap_or(self.keepers.knew_loading()))
     }
 }

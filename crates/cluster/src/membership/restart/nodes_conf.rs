@@ -10,10 +10,8 @@ use crate::membership::action::LogLevel;
 use crate::membership::core::Core;
 use crate::membership::node::{Health, Node, NodeKey, NodeRole};
 use crate::membership::query::Asker;
-use crate::membership::slots::import_state::{Import, Stage};
 use crate::node_id::NodeId;
 use crate::nodes_conf::{ExtraFields, NodeLine, NodesConf};
-use crate::slot_import::{IMPORTS_MAX, SlotImport};
 
 impl Core {
     /// What is to be remembered.
@@ -31,26 +29,20 @@ impl Core {
 
     /// What is to be remembered besides the nodes.
     pub(in crate::membership) fn variables(&self) -> NodesConf {
-        let complete = self.imports.iter().filter(|import| import.stage.is_complete());
-        NodesConf {
-            nodes: Vec::new(),
+        let mut conf = NodesConf {
             current_epoch: self.current_epoch,
-            last_vote_epoch: self.last_vote_epoch,
-            imports: self.imports.iter().map(|import| import.about.clone()).collect(),
-            complete_imports: complete.map(|import| import.about.name).collect(),
-            departed: self.departed.slots.clone(),
+            last_vote_epoch: self.election.last_vote_epoch(),
             unsharded: self.unsharded,
-            synced_history: self.following.history.filter(|_| self.members.me.is_replica()),
-            left_cluster: self.upkeep.removals.has_left,
-            removed_nodes: self.upkeep.removals.removed.iter().copied().collect(),
-            removed_places: self.upkeep.removals.places.iter().copied().collect(),
-            rescued_mode: self.keeping.rescued_mode,
-            roster: self.keeping.agent.saved().cloned(),
-            in_sync: self.revival.in_sync.keys().copied().collect(),
-            grant_ms: self.has_keepers().then(|| self.availability.grants.longest.unsigned_abs()),
+            synced_history: self.restart.following.history.filter(|_| self.members.me.is_replica()),
+            in_sync: self.restart.shard_restart.in_sync.keys().copied().collect(),
+            grant_ms: self.has_keepers().then(|| self.detection.longest_grant_ms()),
             may_vote_while_loading: self.may_vote_while_loading(),
-            skipped: Vec::new(),
-        }
+            ..NodesConf::default()
+        };
+        self.slots.save(&mut conf);
+        self.joining.save(&mut conf);
+        self.keepers.save(&mut conf);
+        conf
     }
 
     /// One node's line. A client is shown what is for it, nodes.conf what nodes use among themselves.
@@ -119,22 +111,14 @@ impl Core {
             self.restore_node(line);
         }
         self.current_epoch = conf.current_epoch.max(self.members.epoch_max());
-        self.last_vote_epoch = conf.last_vote_epoch;
-        self.following.history = conf.synced_history;
-        self.revival.in_sync = conf.in_sync.iter().map(|id| (*id, self.now)).collect();
-        let import = |about: SlotImport| match conf.complete_imports.contains(&about.name) {
-            true => Import::new(about, Stage::Complete),
-            false => Import::new(about, Stage::Arriving),
-        };
-        self.imports = conf.imports.into_iter().take(IMPORTS_MAX).map(import).collect();
-        self.upkeep.removals.has_left = conf.left_cluster;
-        self.upkeep.removals.removed = conf.removed_nodes.into();
-        self.upkeep.removals.places = conf.removed_places.into();
-        self.keeping.rescued_mode = conf.rescued_mode;
-        self.keeping.knew_loading = conf.may_vote_while_loading;
+        self.restart.following.history = conf.synced_history;
+        self.restart.shard_restart.in_sync =
+            conf.in_sync.iter().map(|id| (*id, self.now)).collect();
         self.unsharded = conf.unsharded;
-        self.departed.slots = conf.departed;
-        self.departed.grown = Some(self.now);
+        self.election.restore(&conf);
+        self.slots.restore(&conf, self.now);
+        self.joining.restore(&conf);
+        self.keepers.restore(&conf);
         if self.members.others().next().is_none() {
             // No peer would correct an outdated address. Without one, clients keep using the address that they connected to.
             self.members.me.host = Address::default();
@@ -216,7 +200,7 @@ impl Core {
                 // They came with slots that were to follow.
                 _ if self.is_arriving(slot) => {}
                 // Their deletion was interrupted, and will go on.
-                _ if self.departed.slots.contains(slot) => {}
+                _ if self.slots.departed().contains(slot) => {}
                 _ if self.members.importing.contains_key(&slot) => {}
                 Some(owner) => {
                     let line = format!(

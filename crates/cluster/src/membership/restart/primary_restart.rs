@@ -2,10 +2,10 @@
 //! clients nor replicas until its replicas have reported their offsets. If one of them is ahead, the primary resigns: it reports its
 //! own failure, and that replica is elected.
 
+use super::{Recovery, RecoveryStage};
 use crate::bus::{Body, status};
 use crate::membership::action::LogLevel;
 use crate::membership::core::Core;
-use crate::membership::detection::availability::{Recovery, RecoveryStage};
 use crate::membership::event::DataReport;
 use crate::membership::node::Node;
 use crate::replication::{Era, Fork, Offset, Position, PrimaryDescription, ReplicationId, Version};
@@ -47,7 +47,7 @@ impl Core {
     /// Begins to compare this primary's copy with the others.
     pub(in crate::membership) fn check_copy(&mut self, offset: u64, version: Option<Version>) {
         self.output.named_for = None;
-        self.availability.recovery = Some(Recovery {
+        self.restart.recovery = Some(Recovery {
             offset,
             version: version.filter(|it| it.offset > 0),
             empty: !self.data.slots_with_keys.intersects(&self.members.me.slots),
@@ -69,8 +69,8 @@ impl Core {
         Some(self.unfinished_recovery()?.offset)
     }
 
-    pub(in crate::membership) fn unfinished_recovery(&self) -> Option<Recovery> {
-        self.availability.recovery.filter(|recovery| recovery.stage != RecoveryStage::Done)
+    fn unfinished_recovery(&self) -> Option<Recovery> {
+        self.restart.recovery.filter(|recovery| recovery.stage != RecoveryStage::Done)
     }
 
     /// Whether this primary is about to write under an ID that it has loaded or drawn at its start. In no-loss mode, nodes.conf
@@ -80,7 +80,7 @@ impl Core {
         me.is_primary()
             && self.output.named_for != me.about.shard_id
             && !self.is_recovering()
-            && self.keeping.agent.roster().is_none_or(|roster| roster.mode != Mode::NoLoss)
+            && self.keepers.agent().roster().is_none_or(|roster| roster.mode != Mode::NoLoss)
     }
 
     /// The ID for a new history of this primary. It gets a later era only once this node knows that it has the best copy.
@@ -99,14 +99,14 @@ impl Core {
 
     /// Whether this primary asks to be replaced.
     pub(in crate::membership) fn is_resigning(&self) -> bool {
-        let stage = self.availability.recovery.map(|recovery| recovery.stage);
+        let stage = self.restart.recovery.map(|recovery| recovery.stage);
         matches!(stage, Some(RecoveryStage::Resigning { reported: Some(_), .. }))
-            || self.handover.is_some_and(|handover| handover.resigned)
+            || self.election.has_resigned_for_shutdown()
     }
 
     /// Whether the data here is known to be worthless, so that not even `cluster-allow-reads-when-down` serves it.
     pub(in crate::membership) fn has_lost_data(&self) -> bool {
-        self.availability.recovery.is_some_and(|recovery| match recovery.stage {
+        self.restart.recovery.is_some_and(|recovery| match recovery.stage {
             RecoveryStage::Checking => recovery.empty,
             RecoveryStage::Resigning { .. } => true,
             RecoveryStage::Done => false,
@@ -129,7 +129,7 @@ impl Core {
         Ok(PrimaryDescription {
             node: self.members.me.id,
             history: history.ok_or(NotReady::Recovering)?,
-            restarted_at: self.availability.recovery.map(|recovery| Offset(recovery.offset)),
+            restarted_at: self.restart.recovery.map(|recovery| Offset(recovery.offset)),
             forks: Some(self.data.ancestors.iter().filter_map(fork).collect()),
         })
     }
@@ -140,7 +140,7 @@ impl Core {
         let is_continued = self.data.ancestors.first().is_some_and(|it| it.offset.0 > 0);
         if self.data.history != before.history
             && !is_continued
-            && let Some(recovery) = &mut self.availability.recovery
+            && let Some(recovery) = &mut self.restart.recovery
             && recovery.stage == RecoveryStage::Done
         {
             recovery.offset = recovery.offset.max(self.data.offset);
@@ -163,9 +163,9 @@ impl Core {
     /// Goes on with the recovery after any event.
     pub(in crate::membership) fn review_recovery(&mut self) {
         if !self.members.me.owns_slots() {
-            self.availability.recovery = None;
+            self.restart.recovery = None;
         }
-        let Some(recovery) = self.availability.recovery else { return };
+        let Some(recovery) = self.restart.recovery else { return };
         let successors = || self.other_copies().filter(|node| self.is_successor(node, &recovery));
         match recovery.stage {
             RecoveryStage::Checking if successors().any(|node| node.answered.is_some()) => {
@@ -187,7 +187,7 @@ impl Core {
 
     /// Whether a replica that came too late for the check, and reports that it is ahead, can take over without the loss of a write.
     pub(in crate::membership) fn yields_to(&self, replica: &Node) -> bool {
-        self.availability.recovery.is_some_and(|recovery| {
+        self.restart.recovery.is_some_and(|recovery| {
             recovery.stage == RecoveryStage::Done
                 && !self.data.written
                 && self.is_successor(replica, &recovery)
@@ -202,14 +202,14 @@ impl Core {
     }
 
     fn enter_stage(&mut self, stage: RecoveryStage) {
-        if let Some(recovery) = &mut self.availability.recovery {
+        if let Some(recovery) = &mut self.restart.recovery {
             recovery.stage = stage;
         }
     }
 
     /// Repeats the report of this node's own failure until a replica has taken over.
     pub(in crate::membership) fn tick_recovery(&mut self) {
-        let Some(mut recovery) = self.availability.recovery else { return };
+        let Some(mut recovery) = self.restart.recovery else { return };
         let RecoveryStage::Resigning { since, reported } = &mut recovery.stage else { return };
         if self.is_in_minority() {
             // No election can succeed meanwhile.
@@ -222,7 +222,7 @@ impl Core {
         if is_due {
             *reported = Some(self.now);
         }
-        self.availability.recovery = Some(recovery);
+        self.restart.recovery = Some(recovery);
         if is_due {
             let to = self.members.other_keys();
             self.broadcast(&to, &Body::Fail(self.members.me.id));

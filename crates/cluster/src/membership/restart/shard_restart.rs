@@ -20,9 +20,9 @@ impl Core {
     pub(in crate::membership) fn tick_revival(&mut self) {
         // In a small cluster, any node may become a keeper while a shard is down.
         if self.members.me.keeper != Some(true) && !self.is_small()
-            || self.keeping.agent.roster().is_none_or(|it| it.mode == Mode::NoLoss)
+            || self.keepers.agent().roster().is_none_or(|it| it.mode == Mode::NoLoss)
         {
-            if !std::mem::take(&mut self.revival.in_sync).is_empty() {
+            if !std::mem::take(&mut self.restart.shard_restart.in_sync).is_empty() {
                 self.save_soon();
             }
         } else if self.ticks.is_multiple_of(REVIEW_TICKS) {
@@ -39,7 +39,7 @@ impl Core {
         let last_in_sync = |node: &Node| {
             let primary = node.primary().and_then(|key| self.members.get(key));
             let primary = primary.or_else(|| self.shard_primary(node))?;
-            let listed = self.revival.in_sync.get(&node.id).copied();
+            let listed = self.restart.shard_restart.in_sync.get(&node.id).copied();
             let present = heard(node).filter(|_| self.is_in_sync(node) || node.owns_slots());
             let last = present.max(listed)?;
             // A replica may show writes that its primary has not announced any more.
@@ -58,8 +58,8 @@ impl Core {
             (!is_outdated || is_idle && listed.is_some()).then_some((node.id, last))
         };
         let in_sync = self.members.all().filter_map(last_in_sync).collect();
-        let before = std::mem::replace(&mut self.revival.in_sync, in_sync);
-        if !before.keys().eq(self.revival.in_sync.keys()) {
+        let before = std::mem::replace(&mut self.restart.shard_restart.in_sync, in_sync);
+        if !before.keys().eq(self.restart.shard_restart.in_sync.keys()) {
             self.save_soon();
         }
     }
@@ -71,8 +71,8 @@ impl Core {
             let wait = if node.failover.is_some() { 0 } else { self.timers().revival() };
             let stays_away = matches!(primary.health, Health::Failed(at) if self.since(at) >= wait);
             let understands = node.services?.disk_works.is_some();
-            let term = self.keeping.agent.roster()?.led_by(primary.id)?.term;
-            (stays_away && understands && self.revival.in_sync.contains_key(&node.id))
+            let term = self.keepers.agent().roster()?.led_by(primary.id)?.term;
+            (stays_away && understands && self.restart.shard_restart.in_sync.contains_key(&node.id))
                 .then_some((node.key, term))
         };
         let words: Vec<(NodeKey, u64)> = self.members.all().filter_map(word_for).collect();
@@ -90,11 +90,11 @@ impl Core {
     /// A keeper says that this replica was in sync when the primary of that term stopped.
     pub(in crate::membership) fn vouched_for(&mut self, keeper: NodeId, term: u64) {
         let (now, valid) = (self.now, self.timeout().max(1000));
-        if self.keeping.agent.entry().is_none_or(|entry| entry.term != term) {
+        if self.keepers.agent().entry().is_none_or(|entry| entry.term != term) {
             return;
         }
-        self.revival.vouchers.retain(|_, until| now < *until);
-        self.revival.vouchers.insert(keeper, now.saturating_add(valid));
+        self.restart.shard_restart.vouchers.retain(|_, until| now < *until);
+        self.restart.shard_restart.vouchers.insert(keeper, now.saturating_add(valid));
     }
 
     /// The primary may have a few more writes, so it gets a node timeout to return. It gets more while it loads, and while a replica
@@ -108,20 +108,20 @@ impl Core {
             node.key == self.members.me.key || self.is_reached(node) && !node.is_loading()
         };
         let is_complete = !is_loading && self.members.replicas_of(primary.key).all(is_back);
-        self.since(self.revival.started) >= self.timeout()
+        self.since(self.restart.shard_restart.started) >= self.timeout()
             && (is_complete || self.since(failed) >= self.timers().revival())
     }
 
     /// Whether this replica may lead although it has not been in sync lately. After a restart it must have an AOF of the shard's
     /// history, because a snapshot may be of any age.
     pub(in crate::membership) fn may_revive_shard(&self) -> bool {
-        let Some(roster) = self.keeping.agent.roster() else { return false };
+        let Some(roster) = self.keepers.agent().roster() else { return false };
         let vouches = |keeper: &&NodeId| {
-            self.revival.vouchers.get(keeper).is_some_and(|until| self.now < *until)
+            self.restart.shard_restart.vouchers.get(keeper).is_some_and(|until| self.now < *until)
         };
         let has_version = self.version_of(&self.members.me).is_some();
-        let has_kept_copy = match self.following.last_in_sync {
-            Some(_) => has_version && !self.lag.is_too_long,
+        let has_kept_copy = match self.restart.following.last_in_sync {
+            Some(_) => has_version && !self.election.lags_too_long(),
             None => {
                 self.data.has_aof
                     && !self.data.has_stale_files

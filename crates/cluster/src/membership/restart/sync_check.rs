@@ -12,7 +12,7 @@ use crate::membership::core::Core;
 use crate::membership::event::{DataReport, LinkId};
 use crate::membership::node::{Node, NodeKey};
 use crate::node_id::NodeId;
-use crate::replication::{PrimaryDescription, RecentOffsets, ReplicationId, Source};
+use crate::replication::{PrimaryDescription, ReplicationId, Source};
 use crate::roster::flaws::{self, Flaw};
 
 /// The offset of data that belongs to this shard but cannot be compared: it outranks an empty node and nothing else.
@@ -78,29 +78,15 @@ pub(in crate::membership) struct Following {
     pub doubted: Option<Millis>,
 }
 
-/// What the module `lag` remembers.
-#[derive(Clone, Debug, Default)]
-pub(in crate::membership) struct Lag {
-    /// The offsets in the primary's heartbeats.
-    pub announced: RecentOffsets,
-    pub is_too_long: bool,
-    /// When this node was last a replica, it may have lacked more than a second of writes.
-    pub was_behind: bool,
-    /// This node has owned slots, and has not synced with another primary since.
-    pub was_primary: bool,
-    /// When the primary crashed with unreplicated writes, and until when this replica waits for it.
-    pub restart: Option<(Millis, Millis)>,
-}
-
 impl Core {
     /// This node has a new primary, or none. `common` is the offset up to which both are known to have the same data.
     pub(in crate::membership) fn begin_following(&mut self, common: Option<u64>) {
-        self.following = Following {
+        self.restart.following = Following {
             history: Some(ReplicationId::NONE),
-            last_in_sync: self.following.last_in_sync,
+            last_in_sync: self.restart.following.last_in_sync,
             offset_max: Some(common.unwrap_or(SOME_DATA)),
             reassigned: true,
-            former_source: self.following.source.or(self.following.former_source),
+            former_source: self.restart.following.source.or(self.restart.following.former_source),
             ..Following::default()
         };
     }
@@ -111,18 +97,18 @@ impl Core {
         let Some(primary) = self.followed_node() else { return };
         let keys = &self.data.slots_with_keys;
         let is_foreign = !keys.is_empty() && !keys.intersects(&primary.slots);
-        let is_current = |id| self.following.history.is_none_or(|saved| saved == id);
-        self.following.offset_max = Some(match self.data.loaded {
+        let is_current = |id| self.restart.following.history.is_none_or(|saved| saved == id);
+        self.restart.following.offset_max = Some(match self.data.loaded {
             Some(loaded) if !is_foreign && is_current(loaded.id) => loaded.offset.0.max(SOME_DATA),
             _ if is_foreign || keys.is_empty() => 0,
             _ => SOME_DATA,
         });
-        self.following.last_in_sync = self.data.primary_last_heard;
+        self.restart.following.last_in_sync = self.data.primary_last_heard;
     }
 
     /// CLUSTER REPLICATE names the present primary: the operator gives up the data that this replica was keeping.
     pub(in crate::membership) fn give_up_kept_data(&mut self) {
-        if matches!(self.following.comparison, Comparison::Behind | Comparison::Diverged) {
+        if matches!(self.restart.following.comparison, Comparison::Behind | Comparison::Diverged) {
             self.begin_following(Some(0));
             self.save_epochs();
         }
@@ -138,12 +124,12 @@ impl Core {
         if !self.members.me.is_replica() {
             return self.recovery_offset().unwrap_or(self.data.offset);
         }
-        self.data.offset.min(self.following.offset_max.unwrap_or(u64::MAX))
+        self.data.offset.min(self.restart.following.offset_max.unwrap_or(u64::MAX))
     }
 
     /// Whether this process has been in sync with its present primary.
     pub(in crate::membership) const fn has_synced(&self) -> bool {
-        self.following.offset_max.is_none()
+        self.restart.following.offset_max.is_none()
     }
 
     /// Whether this replica's data is known to be a state of its shard.
@@ -161,14 +147,14 @@ impl Core {
     /// Why it must close the link and try again later.
     pub fn check_source(&self) -> Result<(), SyncRefusal> {
         let expected = self.followed_node().map(|node| node.id);
-        let reached = self.following.source.and_then(|source| source.node());
+        let reached = self.restart.following.source.and_then(|source| source.node());
         if let Some(other) = reached.filter(|id| Some(*id) != expected) {
             return Err(SyncRefusal::WrongNode(other));
         }
         if self.is_removed_here() {
             return Err(SyncRefusal::Removed);
         }
-        let keeps = match self.following.comparison {
+        let keeps = match self.restart.following.comparison {
             Comparison::Unknown | Comparison::Complete => false,
             _ if self.has_lost_to_primary() => false,
             Comparison::Behind | Comparison::Diverged => self.has_data_to_keep(),
@@ -183,8 +169,8 @@ impl Core {
     /// syncs. Without keepers or an AOF, an operator chooses between the two copies.
     fn has_lost_to_primary(&self) -> bool {
         let is_overdue = |since| self.since(since) > self.timers().better_copy();
-        let goes_on = self.following.comparison == Comparison::Diverged
-            || self.following.behind_since.is_some_and(is_overdue)
+        let goes_on = self.restart.following.comparison == Comparison::Diverged
+            || self.restart.following.behind_since.is_some_and(is_overdue)
                 && self.followed_node().is_some_and(|it| it.is_ok() && !it.is_resigning());
         goes_on && self.has_keepers() && self.data.has_aof
     }
@@ -195,7 +181,7 @@ impl Core {
         // Without keepers, and beside earlier releases, flags stand in for the comparison.
         let by_flags = || {
             let notice = self.followed_node().and_then(|it| it.services);
-            self.lag.was_primary && notice.is_some_and(|it| it.took_over_behind)
+            self.election.was_primary() && notice.is_some_and(|it| it.took_over_behind)
                 || self.is_ahead_of_restarted_successor()
                 || self.has_lost_to_primary()
         };
@@ -205,9 +191,9 @@ impl Core {
     /// Whether this copy is no part of the primary's history, as far as the primary remembers that. `None` if eras do not decide.
     /// In no-loss mode, a copy that is ahead has only writes that were never acknowledged.
     fn is_beyond_fork(&self) -> Option<bool> {
-        let source = self.following.source.or(self.following.former_source);
+        let source = self.restart.following.source.or(self.restart.following.former_source);
         let Some(Source::Described(primary)) = source else { return None };
-        let applies = self.keeping.agent.last_roster().is_some()
+        let applies = self.keepers.agent().last_roster().is_some()
             && !self.is_guarded()
             && !flaws::has(Flaw::LostWritesAreJudgedByFlags);
         let (forks, own) = primary.forks.zip(self.own_version()).filter(|_| applies)?;
@@ -224,9 +210,12 @@ impl Core {
             // The link's credentials say whether a full sync may come.
             return Ok(());
         }
-        let is_identified = self.following.source.is_some_and(|source| source.node().is_some());
-        let needs_no_more = self.following.reassigned || !self.has_data_to_keep();
-        if self.following.comparison == Comparison::Unknown && !(is_identified && needs_no_more) {
+        let is_identified =
+            self.restart.following.source.is_some_and(|source| source.node().is_some());
+        let needs_no_more = self.restart.following.reassigned || !self.has_data_to_keep();
+        if self.restart.following.comparison == Comparison::Unknown
+            && !(is_identified && needs_no_more)
+        {
             return Err(SyncRefusal::Unconfirmed);
         }
         Ok(())
@@ -240,7 +229,8 @@ impl Core {
         };
         // A Redis primary that has loaded its AOF reports offset 0 with all its data. So the offset alone is not enough to let
         // a replica with old data prevail.
-        let has_keys = matches!(self.following.source, Some(Source::Other { keys: Some(1..), .. }));
+        let has_keys =
+            matches!(self.restart.following.source, Some(Source::Other { keys: Some(1..), .. }));
         let may_stand = !self.settings.replica_no_failover && (!has_keys || self.has_recent_data());
         may_stand || self.rivals().any(|node| node.may_stand() && node.offset > primary.offset)
     }
@@ -249,7 +239,8 @@ impl Core {
     pub(in crate::membership) fn outranks_primary(&self) -> bool {
         let Some(primary) = self.followed_node() else { return false };
         // Other kinds of primaries do not resign. The replica decides, unless its data is old and the primary has some.
-        let is_empty = matches!(self.following.source, Some(Source::Other { keys: Some(0), .. }));
+        let is_empty =
+            matches!(self.restart.following.source, Some(Source::Other { keys: Some(0), .. }));
         let decides = !primary.reports(status::PRESENT)
             && self.is_ahead_of_primary()
             && (is_empty || self.has_recent_data());
@@ -259,24 +250,24 @@ impl Core {
     }
 
     pub(in crate::membership) fn is_ahead_of_primary(&self) -> bool {
-        self.following.comparison == Comparison::Behind
+        self.restart.following.comparison == Comparison::Behind
     }
 
     /// Whether a new primary has restarted with a lower offset than this node has, by a measure that no election can rely on.
     fn is_ahead_of_restarted_successor(&self) -> bool {
-        let Some(Source::Described(primary)) = self.following.source else { return false };
-        self.following.reassigned
-            && self.following.offset_max == Some(SOME_DATA)
+        let Some(Source::Described(primary)) = self.restart.following.source else { return false };
+        self.restart.following.reassigned
+            && self.restart.following.offset_max == Some(SOME_DATA)
             && primary.restarted_at.is_some_and(|at| at.0 < self.data.offset)
     }
 
     /// The replication link has reached a server.
     pub(in crate::membership) fn source_reached(&mut self, source: Source) {
         // A description proves something about one connection only.
-        if let Some(Source::Described(_)) = self.following.source.replace(source)
-            && self.following.comparison == Comparison::Complete
+        if let Some(Source::Described(_)) = self.restart.following.source.replace(source)
+            && self.restart.following.comparison == Comparison::Complete
         {
-            self.following.comparison = Comparison::Unknown;
+            self.restart.following.comparison = Comparison::Unknown;
         }
         let Some(primary) = self.followed_node() else { return };
         let key = primary.key;
@@ -290,27 +281,27 @@ impl Core {
     }
 
     fn compare_with(&mut self, primary: &PrimaryDescription) {
-        if self.following.comparison == Comparison::Diverged {
+        if self.restart.following.comparison == Comparison::Diverged {
             return;
         }
-        self.following.doubted = None;
+        self.restart.following.doubted = None;
         // Each start gives a primary a new ID. A replica has one too if it has dropped expired keys while it loaded its file.
         let is_same_history =
-            [self.data.history, self.following.history].contains(&Some(primary.history));
+            [self.data.history, self.restart.following.history].contains(&Some(primary.history));
         let lower = primary.restarted_at.filter(|at| at.0 < self.shard_offset());
         match lower.filter(|_| !is_same_history && self.has_data_to_keep()) {
             Some(offset) => self.primary_is_behind(offset.0),
-            None => self.following.comparison = Comparison::Complete,
+            None => self.restart.following.comparison = Comparison::Complete,
         }
     }
 
     fn primary_is_behind(&mut self, offset: u64) {
-        if std::mem::replace(&mut self.following.comparison, Comparison::Behind)
+        if std::mem::replace(&mut self.restart.following.comparison, Comparison::Behind)
             == Comparison::Behind
         {
             return;
         }
-        self.following.behind_since = Some(self.now);
+        self.restart.following.behind_since = Some(self.now);
         let line = format!(
             "The primary has restarted with less data (offset {offset}) than this replica has (offset {}).",
             self.shard_offset()
@@ -327,16 +318,16 @@ impl Core {
         let is_up = self.data.primary_link_up;
         // Bytes of a handshake say nothing about the age of the data.
         if is_up || before.primary_link_up {
-            self.following.last_in_sync = self.data.primary_last_heard;
+            self.restart.following.last_in_sync = self.data.primary_last_heard;
         }
         if is_up {
-            if self.following.history != self.data.history {
+            if self.restart.following.history != self.data.history {
                 self.save_epochs();
             }
-            let (history, last_in_sync) = (self.data.history, self.following.last_in_sync);
-            self.following = Following { history, last_in_sync, ..Following::default() };
+            let (history, last_in_sync) = (self.data.history, self.restart.following.last_in_sync);
+            self.restart.following = Following { history, last_in_sync, ..Following::default() };
         } else if before.primary_link_up {
-            self.following.stream_lost = self.has_synced().then_some(self.now);
+            self.restart.following.stream_lost = self.has_synced().then_some(self.now);
             self.doubt_primary(primary);
         }
         if is_up != before.primary_link_up {
@@ -351,11 +342,11 @@ impl Core {
         }
         let link = self.members.get(key).and_then(|node| node.outbound);
         let pings = link.and_then(|id| Some((id, self.links.get(id)?.pings)));
-        self.following.doubt = pings;
-        self.following.doubted = Some(self.now);
-        let is_described = matches!(self.following.source, Some(Source::Described(_)));
-        if self.following.comparison == Comparison::Complete && !is_described {
-            self.following.comparison = Comparison::Unknown;
+        self.restart.following.doubt = pings;
+        self.restart.following.doubted = Some(self.now);
+        let is_described = matches!(self.restart.following.source, Some(Source::Described(_)));
+        if self.restart.following.comparison == Comparison::Complete && !is_described {
+            self.restart.following.comparison = Comparison::Unknown;
         }
     }
 
@@ -367,30 +358,29 @@ impl Core {
         header: &Header,
     ) {
         let answers = self.links.get(id).map_or(0, |link| link.answers);
-        let stale =
-            matches!(self.following.doubt, Some((link, pings)) if link == id && answers <= pings);
+        let stale = matches!(self.restart.following.doubt, Some((link, pings)) if link == id && answers <= pings);
         let still_primary = header.replica_of.is_none();
         if self.members.me.primary() != Some(key) || stale || !still_primary {
             return;
         }
-        self.following.doubted = None;
+        self.restart.following.doubted = None;
         if self.data.primary_link_up {
             return;
         }
         let is_own_kind = header.status & status::PRESENT != 0;
         // The link is down, so the own offset is constant, and a primary is never behind its replicas.
         let has_all = header.offset >= self.shard_offset() || !self.has_data_to_keep();
-        match self.following.comparison {
+        match self.restart.following.comparison {
             Comparison::Complete | Comparison::Diverged => {}
             Comparison::Behind if is_own_kind => {
                 if header.status & status::WRITTEN != 0 {
-                    self.following.comparison = Comparison::Diverged;
-                    self.following.offset_max = Some(SOME_DATA);
+                    self.restart.following.comparison = Comparison::Diverged;
+                    self.restart.following.offset_max = Some(SOME_DATA);
                 }
             }
             Comparison::Unknown | Comparison::Behind => {
-                if has_all || self.following.reassigned {
-                    self.following.comparison = Comparison::Complete;
+                if has_all || self.restart.following.reassigned {
+                    self.restart.following.comparison = Comparison::Complete;
                 } else if !is_own_kind {
                     self.primary_is_behind(header.offset);
                 }

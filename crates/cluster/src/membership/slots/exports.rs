@@ -43,10 +43,10 @@ impl Core {
 
     /// Lets `target` request these slots. Writes are paused until it has, or until [`Core::keep_slots`].
     pub(in crate::membership) fn grant_slots(&mut self, target: NodeId, slots: SlotSet) -> Reply {
-        if self.manual.replica().is_some() {
+        if self.election.manual().replica().is_some() {
             return fail("A failover occurred during slot export");
         }
-        self.granted.push((target, slots));
+        self.slots.granted.push((target, slots));
         ok()
     }
 
@@ -62,7 +62,7 @@ impl Core {
         let Some(own) = own.filter(|node| node.slots.intersects(&header.slots)) else {
             return header.slots.clone();
         };
-        let grants = self.granted.iter().filter(|(target, _)| *target == header.sender);
+        let grants = self.slots.granted.iter().filter(|(target, _)| *target == header.sender);
         let refused = grants.fold(own.slots.clone(), |rest, (_, slots)| rest.difference(slots));
         let is_asked = self.members.get(sender).is_some_and(|node| node.ping_sent.is_some());
         if refused.intersects(&header.slots) && !is_asked {
@@ -74,7 +74,7 @@ impl Core {
     /// Calls off a granted move. The link on which the request would come is closed too, so that the request cannot be taken for
     /// that of a later move.
     pub(in crate::membership) fn keep_slots(&mut self, target: NodeId, slots: &SlotSet) -> Reply {
-        self.granted.retain(|(_, granted)| !granted.intersects(slots));
+        self.slots.granted.retain(|(_, granted)| !granted.intersects(slots));
         let me = self.members.me.key;
         if slots.iter().any(|slot| self.members.owner(slot) != Some(me)) {
             return fail("Slots are no longer owned by myself");
@@ -90,9 +90,9 @@ impl Core {
 
     /// Records slots that this node's shard has lost to another shard.
     pub(in crate::membership) fn slots_departed(&mut self, slots: &SlotSet) {
-        self.departed.slots.extend(slots.iter());
-        self.departed.grown = Some(self.now);
-        self.departed.pinged = Some(self.now);
+        self.slots.departed.slots.extend(slots.iter());
+        self.slots.departed.grown = Some(self.now);
+        self.slots.departed.pinged = Some(self.now);
         self.save_unsynced();
         self.topology_changed();
     }
@@ -100,7 +100,7 @@ impl Core {
     /// Deletes the keys of departed slots that the sender of a PONG owns. A PING is no proof of ownership, because a target
     /// requests slots with one.
     pub(in crate::membership) fn delete_departed(&mut self, sender: NodeKey, header: &Header) {
-        if !self.departed.slots.intersects(&header.slots)
+        if !self.slots.departed.slots.intersects(&header.slots)
             || !self.members.me.is_primary()
             || !self.is_in_majority()
         {
@@ -112,7 +112,7 @@ impl Core {
             .filter(|slot| self.members.owner(*slot) == Some(sender))
             .collect();
         if !confirmed.is_empty() {
-            self.departed.deleting.extend(confirmed.iter());
+            self.slots.departed.deleting.extend(confirmed.iter());
             self.push(Action::DeleteSlots(confirmed));
         }
     }
@@ -133,19 +133,23 @@ impl Core {
     }
 
     fn unconfirmed_slots(&self) -> impl Iterator<Item = Slot> + '_ {
-        self.departed.slots.iter().filter(|slot| !self.departed.deleting.contains(*slot))
+        self.slots
+            .departed
+            .slots
+            .iter()
+            .filter(|slot| !self.slots.departed.deleting.contains(*slot))
     }
 
     /// Forgets departed slots that have no keys any more or are coming back, and asks the owners of the others to confirm.
     pub(in crate::membership) fn review_departed(&mut self) {
         let own = &self.members.me.slots;
-        self.granted.retain(|(_, slots)| slots.difference(own).is_empty());
-        if self.departed.slots.is_empty() {
+        self.slots.granted.retain(|(_, slots)| slots.difference(own).is_empty());
+        if self.slots.departed.slots.is_empty() {
             return;
         }
         let is_primary = self.members.me.is_primary();
         let primary = self.members.my_primary().map(|node| node.key);
-        let is_settled = self.departed.grown.is_none_or(|at| self.since(at) >= SETTLE_MS)
+        let is_settled = self.slots.departed.grown.is_none_or(|at| self.since(at) >= SETTLE_MS)
             && (is_primary || self.data.primary_link_up);
         let is_over = |slot: &Slot| {
             (is_settled && !self.data.slots_with_keys.contains(*slot))
@@ -153,15 +157,15 @@ impl Core {
                 || self.members.importing.contains_key(slot)
                 || self.is_arriving(*slot)
         };
-        for slot in self.departed.slots.iter().filter(is_over).collect::<Vec<_>>() {
-            self.departed.slots.remove(slot);
-            self.departed.deleting.remove(slot);
+        for slot in self.slots.departed.slots.iter().filter(is_over).collect::<Vec<_>>() {
+            self.slots.departed.slots.remove(slot);
+            self.slots.departed.deleting.remove(slot);
             self.topology_changed();
         }
         if !is_primary {
-            self.departed.deleting = SlotSet::new();
-        } else if self.departed.pinged.is_none_or(|at| self.since(at) >= PING_MS) {
-            self.departed.pinged = Some(self.now);
+            self.slots.departed.deleting = SlotSet::new();
+        } else if self.slots.departed.pinged.is_none_or(|at| self.since(at) >= PING_MS) {
+            self.slots.departed.pinged = Some(self.now);
             let owners: BTreeSet<NodeKey> =
                 self.unconfirmed_slots().filter_map(|slot| self.members.owner(slot)).collect();
             for owner in owners {

@@ -44,7 +44,7 @@ impl Core {
         if slots.iter().any(|slot| self.is_arriving(slot)) {
             return fail("Slot is already being imported on the target by a different migration");
         }
-        if self.imports.len() >= IMPORTS_MAX {
+        if self.slots.imports.len() >= IMPORTS_MAX {
             return fail("Too many slot migrations are under way");
         }
         Ok(node.id)
@@ -63,17 +63,17 @@ impl Core {
     }
 
     pub(in crate::membership) fn is_arriving(&self, slot: Slot) -> bool {
-        self.imports.iter().any(|import| import.about.slots.contains(slot))
+        self.slots.imports.iter().any(|import| import.about.slots.contains(slot))
     }
 
     pub(in crate::membership) fn begin_import(&mut self, about: SlotImport) -> Reply {
         self.check_import(about.source.as_str(), &about.slots)?;
-        if self.imports.iter().any(|import| import.about.name == about.name) {
+        if self.slots.imports.iter().any(|import| import.about.name == about.name) {
             return fail("A slot migration of this name is under way");
         }
         let mut import = Import::new(about, Stage::Arriving);
         import.greeting = self.ping_source(&import);
-        self.imports.push(import);
+        self.slots.imports.push(import);
         // A restart must find out that the keys are not its own.
         self.save_now();
         self.topology_changed();
@@ -81,11 +81,12 @@ impl Core {
     }
 
     fn import_named(&self, name: NodeId) -> Option<&Import> {
-        self.imports.iter().find(|import| import.about.name == name)
+        self.slots.imports.iter().find(|import| import.about.name == name)
     }
 
     pub(in crate::membership) fn set_stage(&mut self, name: NodeId, stage: Stage) {
-        if let Some(import) = self.imports.iter_mut().find(|import| import.about.name == name) {
+        if let Some(import) = self.slots.imports.iter_mut().find(|import| import.about.name == name)
+        {
             import.stage = stage;
         }
     }
@@ -108,7 +109,9 @@ impl Core {
             Some((_, Some(false))) => {}
             Some((_, None)) | None => {
                 let greeting = self.ping_source(&import);
-                if let Some(import) = self.imports.iter_mut().find(|one| one.about.name == name) {
+                if let Some(import) =
+                    self.slots.imports.iter_mut().find(|one| one.about.name == name)
+                {
                     import.greeting = greeting;
                 }
             }
@@ -202,18 +205,18 @@ impl Core {
 
     /// An import is over: its slots have an owner, or the keys of a dropped one are gone.
     pub(in crate::membership) fn import_dropped(&mut self, name: NodeId) {
-        self.imports.retain(|import| import.about.name != name);
+        self.slots.imports.retain(|import| import.about.name != name);
         self.save_unsynced();
         self.topology_changed();
     }
 
     /// On a replica: its primary begins to take slots in, or a full copy tells of them.
     pub(in crate::membership) fn primary_imports(&mut self, about: SlotImport) {
-        if !self.members.me.is_replica() || self.imports.len() >= IMPORTS_MAX {
+        if !self.members.me.is_replica() || self.slots.imports.len() >= IMPORTS_MAX {
             return;
         }
-        self.imports.retain(|import| import.about.name != about.name);
-        self.imports.push(Import::new(about, Stage::Arriving));
+        self.slots.imports.retain(|import| import.about.name != about.name);
+        self.slots.imports.push(Import::new(about, Stage::Arriving));
         self.save_unsynced();
         self.topology_changed();
     }
@@ -234,7 +237,7 @@ impl Core {
     /// Ends what a primary left behind that this node has replaced, or its own earlier process.
     pub(in crate::membership) fn inherit_imports(&mut self) {
         self.take_promised_slots();
-        for Import { about, stage, .. } in self.imports.clone() {
+        for Import { about, stage, .. } in self.slots.imports.clone() {
             if stage.is_complete() {
                 self.set_stage(about.name, self.undecided(UNDECIDED_MS));
             } else {
@@ -250,7 +253,7 @@ impl Core {
 
     /// Looks after the imports while the source's claims decide them.
     pub(in crate::membership) fn review_imports_by_claims(&mut self) {
-        for import in self.imports.clone() {
+        for import in self.slots.imports.clone() {
             match self.members.me.is_replica() {
                 true => self.review_on_replica(&import),
                 false => self.review_on_primary(&import),

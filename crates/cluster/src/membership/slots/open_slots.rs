@@ -45,7 +45,7 @@ impl Core {
             }
             // The old values would be served again.
             SlotChange::Importing(_)
-                if self.departed.slots.contains(slot)
+                if self.slots.departed.slots.contains(slot)
                     && self.data.slots_with_keys.contains(slot) =>
             {
                 return fail(format!(
@@ -154,7 +154,7 @@ impl Core {
     /// The last step of a move was done at the source and missed here, perhaps by the primary that this node has replaced.
     pub(in crate::membership) fn take_abandoned_slots(&mut self) {
         if self.members.importing.is_empty() || !self.members.me.is_primary() {
-            self.abandoned.clear();
+            self.slots.abandoned.clear();
             return;
         }
         let (now, members) = (self.now, &self.members);
@@ -162,14 +162,14 @@ impl Core {
             members.unclaimed.contains(**slot) && members.owner(**slot) == Some(**source)
         });
         let abandoned = given_up
-            .map(|(slot, _)| (*slot, self.abandoned.get(slot).copied().unwrap_or(now)))
+            .map(|(slot, _)| (*slot, self.slots.abandoned.get(slot).copied().unwrap_or(now)))
             .collect();
-        self.abandoned = abandoned;
-        for (slot, since) in self.abandoned.clone() {
+        self.slots.abandoned = abandoned;
+        for (slot, since) in self.slots.abandoned.clone() {
             if !self.has_heard_all_claims(since, self.members.owner(slot)) {
                 continue;
             }
-            self.abandoned.remove(&slot);
+            self.slots.abandoned.remove(&slot);
             self.members.importing.remove(&slot);
             self.members.assign(slot, Some(self.members.me.key));
             let number = slot.get();
@@ -196,7 +196,7 @@ impl Core {
             return;
         }
         let named = |id: &str| self.members.find(id).map(|node| node.key);
-        self.promised.remove(slot);
+        self.slots.promised.remove(slot);
         match change {
             SlotChange::Migrating(id) => {
                 if let Some(node) = named(id) {
@@ -210,7 +210,7 @@ impl Core {
             }
             // The slot stays open here until the primary claims it.
             SlotChange::Node(id) if named(id) == Some(primary) => {
-                self.promised.insert(slot);
+                self.slots.promised.insert(slot);
             }
             SlotChange::Stable | SlotChange::Node(_) => {
                 self.members.migrating.remove(&slot);
@@ -224,7 +224,7 @@ impl Core {
     /// Completes the SETSLOT NODE commands of the primary that this node has replaced. That primary may have saved a claim that
     /// nobody heard. If the slots stayed open, it would win them with its old data when it returns.
     pub(in crate::membership) fn take_promised_slots(&mut self) {
-        for slot in std::mem::take(&mut self.promised).iter() {
+        for slot in std::mem::take(&mut self.slots.promised).iter() {
             let source = self.members.importing.get(&slot).copied();
             if source.is_some() && source == self.members.owner(slot) {
                 self.members.importing.remove(&slot);
@@ -240,8 +240,8 @@ impl Core {
         }
         self.members.migrating.clear();
         self.members.importing.clear();
-        self.imports.clear();
-        self.promised = SlotSet::new();
+        self.slots.imports.clear();
+        self.slots.promised = SlotSet::new();
         for entry in text.split(',') {
             let Some(at) = entry.find(['<', '>']) else { continue };
             let (number, rest) = entry.split_at(at);

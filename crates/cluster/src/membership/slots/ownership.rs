@@ -306,11 +306,11 @@ impl Core {
         if !in_shard {
             self.members.migrating.clear();
             self.members.importing.clear();
-            self.imports.clear();
+            self.slots.imports.clear();
         }
         if self.members.me.is_primary() && in_shard && self.has_keepers() {
             // Should its successor die before the first sync, this copy may be the only one.
-            self.following.last_in_sync = self.availability.served_at;
+            self.restart.set_last_in_sync(self.detection.served_at());
         }
         self.output.named_for = None;
         self.members.me.role = NodeRole::Replica(Some(primary));
@@ -322,7 +322,7 @@ impl Core {
             node.had_replicas = true;
         }
         self.end_manual_failover();
-        self.election = None;
+        self.election.abandon();
         let promoted_at = self.members.get(primary).and_then(|node| node.replica_offset);
         self.begin_following(if in_shard { promoted_at } else { Some(0) });
         self.save_now();
@@ -350,7 +350,7 @@ impl Core {
         // Its other replicas follow, so this shard may get spare replicas of others.
         self.members.me.had_replicas = true;
         self.end_manual_failover();
-        self.election = None;
+        self.election.abandon();
         self.save_now();
         self.topology_changed();
         self.update_state();
@@ -391,7 +391,7 @@ impl Core {
         }
         let is_contested = me.slots.intersects(&header.slots);
         let is_serving = self.is_serving();
-        match &mut self.presumed {
+        match &mut self.slots.presumed {
             // One primary of a cluster may never have needed an epoch. Now it does.
             None => is_smaller || is_contested,
             // A real owner would have taken one by then: both presume, and only one may serve.
