@@ -21,7 +21,7 @@ const FAILED_NODE_MS: i64 = 1000;
 const UNSEEN_ELECTION_MS: i64 = 2000;
 
 #[derive(Clone, Debug)]
-pub(in crate::membership) struct Availability {
+pub(super) struct Availability {
     pub state: ClusterState,
     /// Since when this node asks for the others' view, and why.
     rejoining: Option<(Millis, DownReason)>,
@@ -37,7 +37,7 @@ pub(in crate::membership) struct Availability {
 
 /// What the module `grants` remembers, in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::membership) struct Grants {
+pub(super) struct Grants {
     /// The grant that this node's answers state.
     pub stated: i64,
     /// The longest of its grants that may be running. It is saved.
@@ -107,7 +107,7 @@ impl Core {
     }
 
     /// Asks all nodes again. A node that is already asking keeps its reason.
-    pub(in crate::membership) fn rejoin_for(&mut self, reason: DownReason) {
+    pub(super) fn rejoin_for(&mut self, reason: DownReason) {
         self.rejoin(self.detection.availability.rejoining.map_or(reason, |(_, earlier)| earlier));
     }
 

@@ -30,7 +30,7 @@ impl Core {
     ///
     /// A primary with `appendfsync always` does not, because it may restart with writes that no replica has. No-loss mode has leases of its own.
     /// In a large cluster, the replicas' reports would delay the many elections after the loss of a zone.
-    pub(in crate::membership) fn offers_short_lease(&self) -> bool {
+    pub(super) fn offers_short_lease(&self) -> bool {
         let saves_time = self.ended_from(Millis(0)) > Millis(CRASH_MS);
         saves_time
             && self.timeout() <= TIMEOUT_MS_MAX
@@ -46,7 +46,7 @@ impl Core {
     }
 
     /// Whether the short lease is in force: a replica may be reporting the crash of this node.
-    pub(in crate::membership) fn is_on_short_lease(&self) -> bool {
+    pub(super) fn is_on_short_lease(&self) -> bool {
         self.offers_short_lease()
             && self.members.me.owns_slots()
             && self.members.others().any(|node| node.lost_as_replica)
@@ -64,7 +64,7 @@ impl Core {
     }
 
     /// When the short lease from a voter ends.
-    pub(in crate::membership) fn short_lease_from(voter: &Node) -> Millis {
+    pub(super) fn short_lease_from(voter: &Node) -> Millis {
         let Some((first, _)) = voter.links_lost else { return Millis::MAX };
         first.saturating_add(SHORT_LEASE_MS).min(voter.refused.unwrap_or(Millis::MAX))
     }
@@ -102,7 +102,7 @@ impl Core {
     }
 
     /// After which moment a primary is suspected, if all signs of a crash are there.
-    pub(in crate::membership) fn crashed_from(&self, primary: &Node) -> Option<Millis> {
+    pub(super) fn crashed_from(&self, primary: &Node) -> Option<Millis> {
         let refused = primary.refused.filter(|_| looks_crashed(primary))?;
         let replicas = || self.members.replicas_of(primary.key).filter(|node| is_running(node));
         let lacks_stream = |node: &Node| match node.key == self.members.me.key {

@@ -4,12 +4,12 @@ use crate::membership::event::Fault;
 
 /// What is going wrong.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::membership) struct Faults {
+pub(super) struct Faults {
     lost: Option<i64>,
     /// With a message that is lost its link breaks.
-    pub(in crate::membership) closes: bool,
-    pub(in crate::membership) no_reconnection: bool,
-    pub(in crate::membership) no_random_pings: bool,
+    pub(super) closes: bool,
+    pub(super) no_reconnection: bool,
+    pub(super) no_random_pings: bool,
 }
 
 impl Faults {
@@ -25,7 +25,7 @@ impl Faults {
     }
 
     /// Whether messages with the number of this kind are lost.
-    pub(in crate::membership) fn lose(self, kind: u16) -> bool {
+    pub(super) fn lose(self, kind: u16) -> bool {
         self.lost.is_some_and(|lost| lost == -2 || lost == i64::from(kind))
     }
 }

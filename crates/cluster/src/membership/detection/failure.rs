@@ -65,12 +65,12 @@ impl Core {
     }
 
     /// After which moment a process counts as ended whose port has refused connections since `refused`.
-    pub(in crate::membership) fn ended_from(&self, refused: Millis) -> Millis {
+    pub(super) fn ended_from(&self, refused: Millis) -> Millis {
         refused.saturating_add(self.timers().refusal())
     }
 
     /// Whether a running replica could replace this primary.
-    pub(in crate::membership) fn has_successor(&self, primary: &Node) -> bool {
+    pub(super) fn has_successor(&self, primary: &Node) -> bool {
         self.members.replicas_of(primary.key).any(|node| match node.key == self.members.me.key {
             true => self.abstention().is_none(),
             false => node.may_stand() && node.is_ok() && node.refused.is_none(),
@@ -145,12 +145,7 @@ impl Core {
     }
 
     /// A primary with slots says whether a node answers it.
-    pub(in crate::membership) fn failure_reported(
-        &mut self,
-        reporter: NodeKey,
-        about: NodeKey,
-        failing: bool,
-    ) {
+    pub(super) fn failure_reported(&mut self, reporter: NodeKey, about: NodeKey, failing: bool) {
         let now = self.now;
         let is_new = self.members.take_report(about, reporter, failing.then_some(now));
         if is_new && self.settings.log_details {
@@ -168,7 +163,7 @@ impl Core {
     ///
     /// A FAIL message reaches only the nodes that its sender is connected to. Those stop reporting the failure in every
     /// heartbeat, so in a large cluster the remaining nodes might never collect a majority of reports.
-    pub(in crate::membership) fn failure_gossiped(&mut self, sender: NodeKey, about: NodeKey) {
+    pub(super) fn failure_gossiped(&mut self, sender: NodeKey, about: NodeKey) {
         let is_suspected = |node: &&Node| node.health == Health::Suspected && self.is_silent(node);
         let Some(node) = self.members.get(about).filter(is_suspected) else { return };
         let Some(sender) = self.members.get(sender) else { return };
@@ -183,7 +178,7 @@ impl Core {
 
     /// A keeper gets answers from a node. If that is a primary which failed some time ago and is not heard here, the cluster has
     /// taken it back, and the fault lies on the path to this node. A replica must not replace it for that.
-    pub(in crate::membership) fn doubt_failure(&mut self, key: NodeKey) {
+    pub(super) fn doubt_failure(&mut self, key: NodeKey) {
         let is_outdated = |node: &Node| {
             matches!(node.health, Health::Failed(at) if self.since(at) > self.timeout())
                 && node.owns_slots()

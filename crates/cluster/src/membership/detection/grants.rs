@@ -13,7 +13,7 @@ use crate::timers::Timers;
 
 impl Core {
     /// For how long this node honours each of its answers.
-    pub(in crate::membership) fn honoured_grant(&self) -> i64 {
+    pub(super) fn honoured_grant(&self) -> i64 {
         match flaws::has(Flaw::GrantIsForgotten) {
             true => self.timers().grant(),
             false => self.detection.availability.grants.longest,
@@ -66,7 +66,7 @@ impl Core {
     }
 
     /// A node has answered a ping that was sent at `asked`. Releases before 0.7 state no grant.
-    pub(in crate::membership) fn take_grant(&mut self, key: NodeKey, asked: Millis) {
+    pub(super) fn take_grant(&mut self, key: NodeKey, asked: Millis) {
         let Some(node) = self.members.get_linked_mut(key) else { return };
         let notice = node.failover.filter(|_| !flaws::has(Flaw::LeaseIgnoresGrant));
         node.grant = notice.and_then(|it| it.grant_ms).map(|ms| {
@@ -79,7 +79,7 @@ impl Core {
     }
 
     /// When the lease from a voter ends at the latest, by that voter's own timeout.
-    pub(in crate::membership) fn granted_until(&self, voter: &Node) -> Millis {
+    pub(super) fn granted_until(&self, voter: &Node) -> Millis {
         let Some(grant) = voter.grant.filter(|_| self.pings_everybody()) else {
             return Millis::MAX;
         };

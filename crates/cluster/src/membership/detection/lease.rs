@@ -75,7 +75,7 @@ impl Core {
     }
 
     /// Whether every node is pinged several times per node timeout. In a large cluster gossip replaces most pings.
-    pub(in crate::membership) fn pings_everybody(&self) -> bool {
+    pub(super) fn pings_everybody(&self) -> bool {
         self.is_small() && self.ping_interval() <= self.timers().ping()
     }
 
@@ -108,7 +108,7 @@ impl Core {
     }
 
     /// Whether a node's answers give no lease, because it may no longer regard this node as the primary.
-    pub(in crate::membership) fn denies_lease(&self, node: &Node) -> bool {
+    pub(super) fn denies_lease(&self, node: &Node) -> bool {
         let own = self.keepers.agent().stamp();
         let is_of_other_roster = node.stamp.number > own.number
             || node.stamp.number > 0 && node.stamp.founding != own.founding;
@@ -151,7 +151,7 @@ impl Core {
     }
 
     /// Whether the keepers may choose another primary for this node's shard at any moment.
-    pub(in crate::membership) fn has_proposed_successor(&self) -> bool {
+    pub(super) fn has_proposed_successor(&self) -> bool {
         self.own_keepers().any(|node| match node.key == self.members.me.key {
             true => self.keepers.agent().deposes(node.id),
             false => withholds_lease(node) && self.is_in_contact(node),
@@ -159,7 +159,7 @@ impl Core {
     }
 
     /// Releases the lease while this primary writes nothing, and asks for a new one afterwards. Part of every event.
-    pub(in crate::membership) fn review_release(&mut self) {
+    pub(super) fn review_release(&mut self) {
         let is_released = self.own_keepers().next().is_some()
             && (self.is_paused_for_failover()
                 || self.is_resigning()

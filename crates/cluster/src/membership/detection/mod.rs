@@ -8,15 +8,15 @@
 //! | This primary holds its lease, or has released it | `lease`, `grants` |
 //! | This keeper waits for nodes.conf to be saved, and only answers pings | `during_save` |
 
-pub(super) mod availability;
-pub(super) mod crash;
-pub(super) mod debug_faults;
-pub(super) mod during_save;
-pub(super) mod failure;
-pub(super) mod gossip;
-pub(super) mod grants;
-pub(super) mod heartbeat;
-pub(super) mod lease;
+mod availability;
+mod crash;
+mod debug_faults;
+mod during_save;
+mod failure;
+mod gossip;
+mod grants;
+mod heartbeat;
+mod lease;
 pub(super) mod links;
 pub(super) mod send_queue;
 

@@ -14,7 +14,7 @@ const CATCH_UP_MS_MIN: i64 = 2000;
 
 impl Core {
     /// Whether this replica is to hold an election now. `manual`: an operator wants one.
-    pub(in crate::membership) fn wants_to_replace_primary(&self, manual: bool) -> bool {
+    pub(super) fn wants_to_replace_primary(&self, manual: bool) -> bool {
         manual && self.followed_node().is_some_and(|primary| !primary.slots.is_empty())
             || self.needs_new_primary() && self.abstention().is_none()
     }
@@ -120,7 +120,7 @@ impl Core {
     }
 
     /// A failed primary that still answers stops serving when it hears of the election. Its last writes are worth a short wait.
-    pub(in crate::membership) fn awaits_last_writes(&self) -> bool {
+    pub(super) fn awaits_last_writes(&self) -> bool {
         let patience = self.timeout().max(CATCH_UP_MS_MIN);
         self.primary_with_more_data().is_some_and(
             |primary| matches!(primary.health, Health::Failed(at) if self.since(at) < patience),

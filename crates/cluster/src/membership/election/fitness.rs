@@ -114,7 +114,7 @@ impl Core {
 
     /// Whether this replica's copy is new enough to lead without an operator's consent. A copy that is at least as new as one that
     /// was in sync is as good as that one, whatever has happened to its process.
-    pub(in crate::membership) fn has_sufficient_copy(&self) -> bool {
+    pub(super) fn has_sufficient_copy(&self) -> bool {
         let replicas = self.members.me.primary().into_iter();
         let mut replicas = replicas.flat_map(|primary| self.members.replicas_of(primary));
         let own = self.version_of(&self.members.me);

@@ -19,7 +19,7 @@ fn has_unreplicated_writes(primary: &Node) -> bool {
 
 impl Core {
     /// Whether this replica gives its crashed primary time to return.
-    pub(in crate::membership) fn awaits_restart(&self) -> bool {
+    pub(super) fn awaits_restart(&self) -> bool {
         self.election.lag.restart.is_some_and(|(_, until)| self.now < until)
     }
 

@@ -33,7 +33,7 @@ pub(in crate::membership) struct ManualFailover {
 
 /// The handover of a primary that shuts down.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::membership) struct Handover {
+pub(super) struct Handover {
     /// The replica that is to take over.
     pub target: Option<NodeKey>,
     /// This primary has reported its own failure.

@@ -10,14 +10,14 @@
 //! | A primary that hands over because it shuts down | `shutdown_handover` |
 //! | A primary that hands over because its disk is bad | `disk_handover` |
 
-pub(super) mod candidacy;
-pub(super) mod disk_handover;
-pub(super) mod fitness;
+mod candidacy;
+mod disk_handover;
+mod fitness;
 pub(super) mod lag;
 pub(super) mod log_phrases;
-pub(super) mod manual_failover;
+mod manual_failover;
 pub(super) mod shutdown_handover;
-pub(super) mod voting;
+mod voting;
 
 use larder_base::time::Millis;
 

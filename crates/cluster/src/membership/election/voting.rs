@@ -38,7 +38,7 @@ const PREFERENCE_TIMEOUTS: i64 = 10;
 
 /// An election in which this node is the candidate.
 #[derive(Clone, Debug)]
-pub(in crate::membership) struct Election {
+pub(super) struct Election {
     /// Voters are to vote though the primary has not failed.
     pub forced: bool,
     /// When to ask, or to ask again.

@@ -112,7 +112,7 @@ impl Core {
         ));
     }
 
-    pub(in crate::membership) fn end_old_inquiries(&mut self) {
+    pub(super) fn end_old_inquiries(&mut self) {
         let (admission, links) = (&mut self.joining.admission, &self.links);
         admission.proven.retain(|id, _| links.get(*id).is_some());
         let is_over =

@@ -23,7 +23,7 @@ impl Core {
         }
     }
 
-    pub(in crate::membership) const fn is_review_due(&self) -> bool {
+    pub(super) const fn is_review_due(&self) -> bool {
         self.ticks.is_multiple_of(REVIEW_TICKS)
     }
 
@@ -52,7 +52,7 @@ impl Core {
     }
 
     /// What a node announces; `None` for Redis, Valkey and earlier versions of Larder.
-    pub(in crate::membership) fn notice_of(&self, node: &Node) -> Option<UpkeepNotice> {
+    pub(super) fn notice_of(&self, node: &Node) -> Option<UpkeepNotice> {
         if node.key == self.members.me.key { Some(self.own_notice()) } else { node.upkeep }
     }
 

@@ -24,7 +24,7 @@ const RETRY_MS_PER_NODE: i64 = 30;
 const DOUBLINGS_MAX: u32 = 8;
 
 impl Core {
-    pub(in crate::membership) fn review_balance(&mut self) {
+    pub(super) fn review_balance(&mut self) {
         if !self.members.me.is_replica() || !self.settings.upkeep.balance {
             self.joining.balance = Balance::default();
             return;
@@ -94,7 +94,7 @@ impl Core {
         Layout::new(self.members.all().filter_map(describe).collect())
     }
 
-    pub(in crate::membership) fn barriers(&self) -> Barriers {
+    pub(super) fn barriers(&self) -> Barriers {
         let barrier = |node: &Node| Some((node.id, self.notice_of(node)?.barrier?.into()));
         self.members.all().filter_map(barrier).collect()
     }

@@ -15,7 +15,7 @@ use crate::node_id::NodeId;
 
 /// A step, and the sentence of the finding that it works against.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::membership) struct Cure {
+pub(super) struct Cure {
     /// The replica that acts.
     pub replica: NodeId,
     /// The primary that it moves to. With `None` it replaces its own primary.
@@ -24,10 +24,10 @@ pub(in crate::membership) struct Cure {
 }
 
 /// For each replica that may leave its shard, the number of replicas that the shard must keep.
-pub(in crate::membership) type Barriers = BTreeMap<NodeId, usize>;
+pub(super) type Barriers = BTreeMap<NodeId, usize>;
 
 /// The next step, if any helps. Zones come before machines, and failovers before moves, which need a full sync.
-pub(in crate::membership) fn next_cure(layout: &Layout, barriers: &Barriers) -> Option<Cure> {
+pub(super) fn next_cure(layout: &Layout, barriers: &Barriers) -> Option<Cure> {
     let mut losses = layout.losses();
     losses.reverse();
     let shards = shards(layout);
@@ -60,11 +60,7 @@ pub(in crate::membership) fn next_cure(layout: &Layout, barriers: &Barriers) -> 
 }
 
 /// The replica that should move to a primary that has lost all of its own.
-pub(in crate::membership) fn replica_for(
-    layout: &Layout,
-    barriers: &Barriers,
-    orphan: NodeId,
-) -> Option<NodeId> {
+pub(super) fn replica_for(layout: &Layout, barriers: &Barriers, orphan: NodeId) -> Option<NodeId> {
     let shards = shards(layout);
     let target = shards.iter().find(|shard| shard.primary.id == orphan)?;
     best_spare(spares(&shards, barriers).iter(), target)

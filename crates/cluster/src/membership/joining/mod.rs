@@ -10,15 +10,15 @@
 //! | A spare replica that moves to a primary without any | `replica_migration` |
 //! | Forgotten for a minute, removed for good, or added again | `removal` |
 
-pub(super) mod admission;
-pub(super) mod announcements;
-pub(super) mod balance;
-pub(super) mod balance_plan;
-pub(super) mod removal;
-pub(super) mod replacement;
-pub(super) mod replica_migration;
-pub(super) mod seeds;
-pub(super) mod state;
+mod admission;
+mod announcements;
+mod balance;
+mod balance_plan;
+mod removal;
+mod replacement;
+mod replica_migration;
+mod seeds;
+mod state;
 
 use std::collections::BTreeMap;
 

@@ -169,7 +169,7 @@ impl Core {
             && self.joining.removals.returning_until.is_some_and(|until| self.now < until)
     }
 
-    pub(in crate::membership) fn review_removals(&mut self) {
+    pub(super) fn review_removals(&mut self) {
         self.leave_if_empty();
         let (removals, members, now) = (&mut self.joining.removals, &self.members, self.now);
         removals.readmitted.retain(|_, until| *until > now);

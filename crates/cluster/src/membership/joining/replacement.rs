@@ -29,7 +29,7 @@ enum Likeness {
 }
 
 impl Core {
-    pub(in crate::membership) fn review_replacement(&mut self) {
+    pub(super) fn review_replacement(&mut self) {
         if self.members.me.owns_slots() {
             self.pursue_replacement();
         } else {

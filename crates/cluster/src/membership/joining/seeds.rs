@@ -26,9 +26,9 @@ const QUICK_SEARCHES: u32 = 60;
 /// The time between later searches. A member that stays away for long calls the seeds itself when it returns.
 const LATE_SEARCH_MS: i64 = 5000;
 /// Most handshakes that this node has begun at one time.
-pub(in crate::membership) const CALLS_MAX: usize = 64;
+pub(super) const CALLS_MAX: usize = 64;
 /// A handshake is given up after this time.
-pub(in crate::membership) const CALL_MS: i64 = 5000;
+pub(super) const CALL_MS: i64 = 5000;
 /// The time between two warnings, because failed handshakes are repeated.
 const WARN_MS: i64 = 60_000;
 /// The searches after which a new node takes it that no cluster exists: if all handshakes have ended, and in any case.
@@ -38,12 +38,12 @@ const SEARCHES_MAX: u32 = 7;
 const INVITATION_MS: i64 = 2000;
 
 impl Core {
-    pub(in crate::membership) fn has_seeds(&self) -> bool {
+    pub(super) fn has_seeds(&self) -> bool {
         !self.settings.upkeep.seeds.is_empty() && self.settings.upkeep.secret.is_some()
     }
 
     /// Whether this node accepts an invitation into a shard.
-    pub(in crate::membership) fn seeks_shard(&self) -> bool {
+    pub(super) fn seeks_shard(&self) -> bool {
         self.is_unattached() && !self.settings.upkeep.is_witness
     }
 
@@ -97,7 +97,7 @@ impl Core {
     }
 
     /// Has the seeds looked up if that is due.
-    pub(in crate::membership) fn search_seeds(&mut self) {
+    pub(super) fn search_seeds(&mut self) {
         self.end_old_handshakes();
         let seeds = &self.joining.seeds;
         let pause = if seeds.searches < QUICK_SEARCHES { SEARCH_MS } else { LATE_SEARCH_MS };
@@ -267,7 +267,7 @@ impl Core {
         }
     }
 
-    pub(in crate::membership) fn warn_of_secret(&mut self, subject: &str) {
+    pub(super) fn warn_of_secret(&mut self, subject: &str) {
         if self.joining.seeds.warned.is_none_or(|at| self.since(at) >= WARN_MS) {
             self.joining.seeds.warned = Some(self.now);
             let line = format!(

@@ -14,7 +14,7 @@ use crate::node_id::NodeId;
 
 /// The search for other nodes among the seeds.
 #[derive(Clone, Debug, Default)]
-pub(in crate::membership) struct Seeds {
+pub(super) struct Seeds {
     /// Handshakes that this node began.
     pub calls: BTreeMap<LinkId, Call>,
     /// The challenges that this node sent as a seed. Each can be answered once.
@@ -49,7 +49,7 @@ impl Seeds {
 
 /// A handshake with one address of a seed.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::membership) struct Call {
+pub(super) struct Call {
     pub address: SocketAddr,
     /// Set once this node has sent its proof.
     pub nonces: Option<Nonces>,
@@ -57,7 +57,7 @@ pub(in crate::membership) struct Call {
 
 /// The unknown nodes that have greeted this one under `cluster-require-secret`.
 #[derive(Clone, Debug, Default)]
-pub(in crate::membership) struct Admission {
+pub(super) struct Admission {
     /// The proofs under way, by the link that this node has opened for each.
     pub inquiries: BTreeMap<LinkId, Inquiry>,
     /// The nodes that have proved the secret, by the link on which they greeted.
@@ -66,7 +66,7 @@ pub(in crate::membership) struct Admission {
 
 /// The identity that an unknown node claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::membership) struct Applicant {
+pub(super) struct Applicant {
     pub id: NodeId,
     pub host: Address,
     pub bus_port: u16,
@@ -74,7 +74,7 @@ pub(in crate::membership) struct Applicant {
 
 /// A PING or MEET that waits for its sender's proof.
 #[derive(Clone, Debug)]
-pub(in crate::membership) struct Inquiry {
+pub(super) struct Inquiry {
     pub applicant: Applicant,
     pub greeting: Message,
     pub greeted_on: LinkId,
@@ -84,7 +84,7 @@ pub(in crate::membership) struct Inquiry {
 
 /// What operators have removed and added again.
 #[derive(Clone, Debug, Default)]
-pub(in crate::membership) struct Removals {
+pub(super) struct Removals {
     /// This node was reset, and has not been added to a cluster since.
     pub has_left: bool,
     /// Until when this node, which was added again, may still be banned by members.
@@ -103,7 +103,7 @@ pub(in crate::membership) struct Removals {
 
 /// A new node that takes a missing replica's place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::membership) struct Replacement {
+pub(super) struct Replacement {
     pub newcomer: NodeKey,
     /// The failed node that is forgotten afterwards.
     pub lost: Option<NodeKey>,
@@ -111,7 +111,7 @@ pub(in crate::membership) struct Replacement {
 
 /// How far a replica is with its part in balancing.
 #[derive(Clone, Debug, Default)]
-pub(in crate::membership) struct Balance {
+pub(super) struct Balance {
     /// The state of the cluster at the last review.
     pub fingerprint: Option<u64>,
     pub stage: BalanceStage,
@@ -123,7 +123,7 @@ pub(in crate::membership) struct Balance {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(in crate::membership) enum BalanceStage {
+pub(super) enum BalanceStage {
     /// This replica has nothing to do until the cluster changes.
     #[default]
     Idle,

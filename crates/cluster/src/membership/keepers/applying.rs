@@ -29,7 +29,7 @@ impl Core {
         owners.peek().is_none() || owners.any(is_named)
     }
 
-    pub(in crate::membership) fn apply_roster(&mut self) {
+    pub(super) fn apply_roster(&mut self) {
         let Some(roster) = self.keepers.agent.last_roster().cloned() else { return };
         if self.keepers.applied.as_ref().is_some_and(|before| Arc::ptr_eq(before, &roster)) {
             return;

@@ -9,7 +9,7 @@ use crate::membership::event::Command;
 use crate::membership::node::Node;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::membership) enum Authority {
+pub(super) enum Authority {
     Votes,
     /// Keepers are being switched on. Nothing changes until that has succeeded or failed.
     Nobody,
@@ -17,7 +17,7 @@ pub(in crate::membership) enum Authority {
 }
 
 impl Core {
-    pub(in crate::membership) fn authority(&self) -> Authority {
+    pub(super) fn authority(&self) -> Authority {
         match self.keepers.agent.roster() {
             Some(_) => Authority::Roster,
             None if self.keepers.agent.founder().is_some() => Authority::Nobody,

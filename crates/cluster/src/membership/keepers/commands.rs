@@ -73,7 +73,7 @@ impl Core {
     }
 
     /// `age` is how long the command has waited.
-    pub(in crate::membership) fn try_command(&mut self, command: &Command, age: i64) -> Step {
+    pub(super) fn try_command(&mut self, command: &Command, age: i64) -> Step {
         if let Command::Keepers(false) | Command::NoLoss(false) = command {
             self.end_rescue();
         }
@@ -187,7 +187,7 @@ impl Core {
         obstacle.next().map_or(Ok(()), fail)
     }
 
-    pub(in crate::membership) fn draft(&self) -> Result<Draft, CommandError> {
+    pub(super) fn draft(&self) -> Result<Draft, CommandError> {
         if self.members.len() < KEEPERS_MIN {
             return fail(format!(
                 "Keepers need at least {KEEPERS_MIN} nodes, and this cluster has {}. Add a node: one without slots or data is enough",
@@ -239,7 +239,7 @@ impl Core {
         }
     }
 
-    pub(in crate::membership) fn switch_no_loss(&mut self, on: bool) -> Step {
+    pub(super) fn switch_no_loss(&mut self, on: bool) -> Step {
         let Some(roster) = self.keepers.agent.roster() else {
             let needs = "No-loss mode needs keepers. Send CLUSTER KEEPERS ON first";
             return Ok(if on { fail(needs) } else { ok() });

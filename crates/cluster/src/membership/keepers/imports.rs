@@ -32,7 +32,7 @@ impl Core {
         ok()
     }
 
-    pub(in crate::membership) fn review_imports_by_roster(&mut self) {
+    pub(super) fn review_imports_by_roster(&mut self) {
         for import in self.slots.imports().to_vec() {
             let (name, slots) = (import.about.name, &import.about.slots);
             let source = self.members.key_of(import.about.source);

@@ -12,7 +12,7 @@ use crate::roster::Mode;
 
 impl Core {
     /// CLUSTER KEEPERS ACCEPT-LOSS.
-    pub(in crate::membership) fn abandon_keepers(&mut self) -> Reply {
+    pub(super) fn abandon_keepers(&mut self) -> Reply {
         let Some(roster) = self.keepers.agent.roster() else { return fail("Keepers are off") };
         let answers = |node: &&Node| {
             node.key == self.members.me.key || (node.is_ok() && self.is_in_contact(node))
@@ -52,7 +52,7 @@ impl Core {
         }
     }
 
-    pub(in crate::membership) fn end_rescue(&mut self) {
+    pub(super) fn end_rescue(&mut self) {
         if self.keepers.rescued_mode.take().is_some() {
             self.save_soon();
         }

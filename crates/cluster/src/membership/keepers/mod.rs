@@ -14,11 +14,11 @@
 //! | An operator has overridden keepers that lost their majority, and their mode is yet to be restored | `majority_loss` |
 
 mod applying;
-pub(super) mod authority;
+mod authority;
 mod commands;
 mod imports;
 mod maintenance;
-pub(super) mod majority_loss;
+mod majority_loss;
 pub(super) mod state;
 
 use std::sync::Arc;

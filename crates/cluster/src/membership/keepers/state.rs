@@ -32,7 +32,7 @@ pub(in crate::membership) struct Keepers {
 
 /// A command that waits for the keepers.
 #[derive(Clone, Debug)]
-pub(in crate::membership) struct Pending {
+pub(super) struct Pending {
     pub ticket: u64,
     pub command: Command,
     pub since: Millis,
@@ -109,7 +109,7 @@ impl Keepers {
 }
 
 /// The agent of a node that has no roster yet.
-pub(in crate::membership) fn idle_agent(me: NodeId, now: Millis, seed: u64) -> Agent {
+pub(super) fn idle_agent(me: NodeId, now: Millis, seed: u64) -> Agent {
     let facts = Facts {
         now,
         timeout_ms: 1,
@@ -127,7 +127,7 @@ pub(in crate::membership) fn idle_agent(me: NodeId, now: Millis, seed: u64) -> A
     Agent::new(me, None, None, facts, seed)
 }
 
-pub(in crate::membership) fn not_in_transaction() -> CommandError {
+pub(super) fn not_in_transaction() -> CommandError {
     CommandError(
         "This command needs a decision of the keepers, so it cannot run in a transaction"
             .to_owned(),

@@ -102,7 +102,7 @@ impl Core {
     }
 
     /// Whether this loading node has seen no write of its primary.
-    pub(in crate::membership) fn has_missed_nothing(&self, primary: &Node) -> bool {
+    pub(super) fn has_missed_nothing(&self, primary: &Node) -> bool {
         let first = self.restart.loading.and_then(|it| it.primary_version);
         first.is_some() && first == self.version_of(primary)
     }

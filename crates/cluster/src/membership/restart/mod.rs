@@ -7,10 +7,10 @@
 //! | A replica that compares its data with its primary's before a full sync | `sync_check` |
 //! | A replica of a shard that has restarted as a whole, for which the keepers vouch | `shard_restart` |
 
-pub(super) mod loading;
-pub(super) mod nodes_conf;
+mod loading;
+mod nodes_conf;
 pub(super) mod primary_restart;
-pub(super) mod shard_restart;
+mod shard_restart;
 pub(super) mod sync_check;
 
 use std::collections::BTreeMap;

@@ -65,7 +65,7 @@ impl Core {
     }
 
     /// The offset that a recovering primary reports. Its present one is higher if keys have expired since the start.
-    pub(in crate::membership) fn recovery_offset(&self) -> Option<u64> {
+    pub(super) fn recovery_offset(&self) -> Option<u64> {
         Some(self.unfinished_recovery()?.offset)
     }
 

@@ -54,7 +54,7 @@ enum Comparison {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(in crate::membership) struct Following {
+pub(super) struct Following {
     /// The replication ID under which this replica was last in sync with its present primary. It is saved in nodes.conf.
     pub history: Option<ReplicationId>,
     /// When the replication stream last brought something.
@@ -133,7 +133,7 @@ impl Core {
     }
 
     /// Whether this replica's data is known to be a state of its shard.
-    pub(in crate::membership) fn has_comparable_data(&self) -> bool {
+    pub(super) fn has_comparable_data(&self) -> bool {
         self.shard_offset() > SOME_DATA
     }
 

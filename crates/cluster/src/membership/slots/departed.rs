@@ -6,7 +6,7 @@ use crate::SlotSet;
 
 /// Slots that another shard took over while their keys may still be here.
 #[derive(Clone, Debug, Default)]
-pub(in crate::membership) struct Departed {
+pub(super) struct Departed {
     pub slots: SlotSet,
     /// The part of `slots` that the data plane was told to delete.
     pub deleting: SlotSet,

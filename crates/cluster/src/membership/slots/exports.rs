@@ -52,11 +52,7 @@ impl Core {
 
     /// The claims in a primary's PING, without the slots of this shard that it has no grant for. A node that really owns them also
     /// claims them in its PONG, so it is asked for one.
-    pub(in crate::membership) fn without_late_request(
-        &mut self,
-        sender: NodeKey,
-        header: &Header,
-    ) -> SlotSet {
+    pub(super) fn without_late_request(&mut self, sender: NodeKey, header: &Header) -> SlotSet {
         let may_request = header.status & status::PRESENT != 0 && !self.shares_shard(sender);
         let own = self.members.my_primary().filter(|node| may_request && node.key != sender);
         let Some(own) = own.filter(|node| node.slots.intersects(&header.slots)) else {

@@ -156,7 +156,7 @@ impl Core {
     }
 
     /// Whether this node's view is recent enough to take a new epoch or delete keys. A primary that was away may have been replaced.
-    pub(in crate::membership) fn is_in_majority(&self) -> bool {
+    pub(super) fn is_in_majority(&self) -> bool {
         self.now < self.deadline()
     }
 

@@ -10,13 +10,13 @@
 //! | Departed, while its keys may still be here | `exports`, `departed` |
 //! | Lost with the shard's last slot, after which the node follows the new owner | `slot_loss` |
 
-pub(super) mod departed;
-pub(super) mod exports;
+mod departed;
+mod exports;
 pub(super) mod import_state;
-pub(super) mod imports;
-pub(super) mod open_slots;
-pub(super) mod ownership;
-pub(super) mod slot_loss;
+mod imports;
+mod open_slots;
+mod ownership;
+mod slot_loss;
 
 use std::collections::BTreeMap;
 

@@ -182,7 +182,7 @@ impl Core {
     }
 
     /// Whether a node belongs to the shard of this one, which a replica joins when it begins to follow.
-    pub(in crate::membership) fn shares_shard(&self, key: NodeKey) -> bool {
+    pub(super) fn shares_shard(&self, key: NodeKey) -> bool {
         let own = self.members.me.about.shard_id;
         own.is_some() && own == self.members.get(key).and_then(|node| node.about.shard_id)
     }
@@ -223,7 +223,7 @@ impl Core {
 
     /// Completes the SETSLOT NODE commands of the primary that this node has replaced. That primary may have saved a claim that
     /// nobody heard. If the slots stayed open, it would win them with its old data when it returns.
-    pub(in crate::membership) fn take_promised_slots(&mut self) {
+    pub(super) fn take_promised_slots(&mut self) {
         for slot in std::mem::take(&mut self.slots.promised).iter() {
             let source = self.members.importing.get(&slot).copied();
             if source.is_some() && source == self.members.owner(slot) {

@@ -60,11 +60,7 @@ impl Core {
 
     /// Whether every node that could own a slot which `source` released at `since` has answered after that, so that its claim
     /// would be known here. Pings the nodes that have not.
-    pub(in crate::membership) fn has_heard_all_claims(
-        &mut self,
-        since: Millis,
-        source: Option<NodeKey>,
-    ) -> bool {
+    pub(super) fn has_heard_all_claims(&mut self, since: Millis, source: Option<NodeKey>) -> bool {
         let may_own = |node: &&Node| {
             Some(node.key) != source && !node.handshake && (!node.is_failed() || node.owns_slots())
         };
@@ -181,7 +177,7 @@ impl Core {
     }
 
     /// Tools look for these words.
-    pub(in crate::membership) fn log_empty(&mut self, heir: NodeKey) {
+    pub(super) fn log_empty(&mut self, heir: NodeKey) {
         let id = self.members.get(heir).map(|node| node.id.to_string()).unwrap_or_default();
         let line = format!("My last slot was migrated to node {id}. I am now an empty primary.");
         self.log(LogLevel::Notice, line);
@@ -374,7 +370,7 @@ impl Core {
         true
     }
 
-    pub(in crate::membership) fn take_next_epoch(&mut self) -> u64 {
+    pub(super) fn take_next_epoch(&mut self) -> u64 {
         self.current_epoch = self.current_epoch.saturating_add(1);
         self.members.me.config_epoch = self.current_epoch;
         self.save_now();
