@@ -182,3 +182,72 @@ fn tls_is_switched_on_for_all_nodes_at_once() {
     cluster.expect_soon("status @0", 0, &["stay unencrypted: port."]);
     assert_eq!(ClusterClient::to(cluster[0].port).ask("GET count"), acknowledged.to_string());
 }
+
+#[test]
+fn the_logs_show_a_confined_user_only_what_it_may_read() {
+    let lines = "acl-filter-listings yes\nslowlog-log-slower-than 0\ncommandlog-request-larger-than 0\n\
+                 user shop on >word db=0 ~own* %W~* resetchannels &own* +@all\nuser nobody on >word +@all";
+    let server = larder().config(lines).start();
+    let log_in = |name: &str| {
+        let mut client = server.connect();
+        client.ask(format!("AUTH {name} word"));
+        client
+    };
+    let (mut shop, mut watcher, mut writer) = (log_in("shop"), log_in("shop"), server.connect());
+    watcher.ask("MONITOR");
+    let many = format!("MSET {}hidden hidden", "own1 hidden ".repeat(20));
+    for (request, shown) in [
+        ("SET own1 value", "SET own1 value"),
+        ("SET hidden hidden", "SET (redacted) (redacted)"),
+        ("MSET own1 hidden hidden hidden", "MSET own1 (redacted) (redacted) (redacted)"),
+        ("EVAL return([[hidden]]) 1 own1 hidden", "EVAL (redacted) (redacted) own1 (redacted)"),
+        ("OBJECT ENCODING hidden", "OBJECT ENCODING (redacted)"),
+        ("KEYS hidden*", "KEYS (redacted)"),
+        ("PUBLISH own1 news", "PUBLISH own1 news"),
+        ("PUBLISH hidden hidden", "PUBLISH (redacted) (redacted)"),
+        (&many, "MSET own1 (redacted) own1"),
+        ("SELECT 1", "SELECT (redacted)"),
+        ("SET own1 hidden", "SET (redacted) (redacted)"),
+    ] {
+        writer.ask(request);
+        let line = watcher.read().text().replace('"', "");
+        assert!(line.contains(shown) && !line.contains("hidden"), "{request}: {line}");
+    }
+    for request in ["GET hidden", "PUBLISH hidden x", "GET own1"] {
+        log_in("nobody").ask_error(request);
+    }
+    for request in ["SLOWLOG GET -1", "COMMANDLOG GET -1 LARGE-REQUEST", "ACL LOG"] {
+        let reply = shop.ask(request);
+        assert!(reply.contains("(redacted)") && !reply.contains("hidden"), "{request}: {reply}");
+        assert!(server.ask(request).contains("hidden"), "{request}");
+    }
+    let reply = shop.ask("SLOWLOG GET -1");
+    assert!(reply.contains("value") && reply.contains("news") && reply.contains("more arguments"));
+
+    // A running MONITOR follows the option and the user's rules.
+    for (change, is_shown) in [
+        ("CONFIG SET acl-filter-listings no", true),
+        ("CONFIG SET acl-filter-listings yes", false),
+        ("ACL SETUSER shop ~late", true),
+    ] {
+        server.ask(change);
+        server.ask("STRLEN late");
+        let line = std::iter::repeat_with(|| watcher.read()).find(|it| it.contains("STRLEN"));
+        assert_eq!(line.unwrap().contains("late"), is_shown, "{change}");
+    }
+}
+
+#[test]
+fn a_running_function_hides_its_arguments_from_a_confined_user() {
+    let lines = "acl-filter-listings yes\nbusy-reply-threshold 10\nuser shop on >word ~own* +@all";
+    let server = larder().config(lines).start();
+    let (mut caller, mut shop) = (server.connect(), server.connect());
+    let library = "#!lua name=l\nredis.register_function('spin', function() while true do end end)";
+    caller.ask(["FUNCTION", "LOAD", library]);
+    shop.ask("AUTH shop word");
+    caller.send("FCALL spin 1 hidden hidden");
+    until("the function runs", || server.ask("FUNCTION STATS").contains("hidden"));
+    let reply = shop.ask("FUNCTION STATS");
+    assert!(reply.contains("spin") && !reply.contains("hidden"), "{reply}");
+    server.ask("FUNCTION KILL");
+}

@@ -22,7 +22,7 @@ pub(super) static ROWS: &[Row] = &[
         "acl-filter-listings",
         Kind::Bool,
         "no",
-        "Commands that list keys or channels show only those that the user may read, and CONFIG GET shows passwords only to administrators.",
+        "Commands that list keys or channels show only those that the user may read. So do SLOWLOG, COMMANDLOG, MONITOR and ACL LOG. CONFIG GET shows passwords only to administrators.",
     ),
     Row::new(
         "stored-settings",

@@ -7,10 +7,11 @@ use larder_protocol::reply::Reply;
 
 use super::valkey_fields::client_line;
 use super::{ON_ALL_NODES, bad_subcommand, named, user_changes};
-use crate::dispatch::rights;
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::dispatch::{listings, rights};
 use crate::request::Request;
 use crate::server::{Server, acl_file, users};
+use crate::telemetry::subjects::{REDACTED, Subject};
 
 const SUB: Draft = Command {
     flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
@@ -340,10 +341,21 @@ fn log(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         None => 10,
     };
     let entries = server.users.log.newest(count);
+    let confined = listings::confined_user(server, call.session);
     let mut reply = call.reply();
     reply.array(entries.len());
     for logged in entries {
-        let entry = logged.last;
+        let mut entry = logged.last;
+        let subject = match entry.reason {
+            "key" => Some(Subject::Key(None)),
+            "channel" => Some(Subject::Channel),
+            _ => None,
+        };
+        if let (Some(user), Some(subject)) = (&confined, subject)
+            && !listings::may_see(user, subject, &entry.object)
+        {
+            entry.object = REDACTED.to_vec();
+        }
         reply.map(10);
         reply.bulk(b"count");
         reply.integer(logged.count);

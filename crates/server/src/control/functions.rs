@@ -5,6 +5,7 @@ use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 
 use super::scripting::{EVAL, EVAL_RO, eval, forget_old_libraries, kill};
 use super::{bad_subcommand, named};
+use crate::dispatch::listings;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::durability::record;
 use crate::node::functions::FunctionRegistry;
@@ -145,7 +146,8 @@ fn function(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
             server.node.functions.read(|all| all.write_list(pattern, with_code, &mut reply));
         }
         "stats" => {
-            let write_running = server.node.scripts.slow.write_running()?;
+            let is_redacted = listings::hides_foreign_arguments(server, call.session);
+            let write_running = server.node.scripts.slow.write_running(is_redacted)?;
             let (libraries, functions) =
                 server.node.functions.read(larder_script::Functions::counts);
             let mut reply = call.reply();

@@ -4,6 +4,7 @@ use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 
 use super::named;
+use crate::dispatch::listings;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::pubsub::Address;
 use crate::telemetry::commandlog::CommandLog;
@@ -147,6 +148,7 @@ fn count(args: Args<'_>) -> Result<usize, CommandError> {
 }
 
 fn answer(call: &mut Call<'_, '_, '_>, log: &CommandLog, what: &str, count: usize) {
+    let confined = listings::confined_user(call.runner.server, call.session);
     let mut reply = call.reply();
     match what {
         "len" => reply.count(log.len()),
@@ -157,7 +159,10 @@ fn answer(call: &mut Call<'_, '_, '_>, log: &CommandLog, what: &str, count: usiz
         _ => {
             let entries = log.newest(count);
             reply.array(entries.len());
-            for entry in entries {
+            for mut entry in entries {
+                if let Some(user) = &confined {
+                    listings::redact(user, &entry.subjects, &mut entry.args);
+                }
                 reply.array(6);
                 reply.integer(entry.id);
                 reply.integer(entry.at_s);
@@ -182,7 +187,8 @@ fn monitor(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError>
     }
     let who = Address { worker: call.runner.worker, token: call.token };
     call.session.modes.monitor = true;
-    call.runner.server.node.monitors.add(who);
+    let server = call.runner.server;
+    server.node.monitors.add(who, listings::redactor(server, call.session));
     call.reply().ok();
     Ok(())
 }

@@ -8,7 +8,10 @@ use larder_commands::{Flags, KeyFilter};
 use crate::client::session::Session;
 use crate::request::Request;
 use crate::server::Server;
-use crate::server::users::{may_read_key, may_see_all_keys};
+use crate::server::users::{may_read_key, may_see_all_keys, may_see_key};
+use crate::telemetry::commandlog::{self, ARG_BYTES_MAX};
+use crate::telemetry::monitor::Redactor;
+use crate::telemetry::subjects::{Subject, Subjects};
 
 /// The session's user, if its listings are filtered.
 pub fn confined_user(server: &Server, session: &Session) -> Option<Arc<User>> {
@@ -33,4 +36,46 @@ pub fn filter_for(server: &Server, session: &Session, request: &Request<'_>) -> 
 /// Whether the passwords among the options are hidden. They would let a user log in with more rights.
 pub fn hides_passwords(server: &Server, session: &Session) -> bool {
     confined_user(server, session).is_some_and(|user| !server.users.may_handle_secret(&user))
+}
+
+/// Whether a confined user may see the name of a key or a channel in a log, where it may be shortened.
+pub fn may_see(user: &User, subject: Subject, name: &[u8]) -> bool {
+    match subject {
+        Subject::Key(db) => may_see_key(user, db, name),
+        _ if name.len() > ARG_BYTES_MAX => user.allows_channel(b"*", true),
+        Subject::Channel => user.allows_channel(name, false),
+        Subject::ChannelPattern => user.allows_channel(name, true),
+    }
+}
+
+/// Replaces the arguments of a logged request that a confined user may not read.
+pub fn redact(user: &User, subjects: &Subjects, words: &mut [Vec<u8>]) {
+    subjects
+        .redact(words, may_see_all_keys(user, None), |subject, name| may_see(user, subject, name));
+}
+
+/// Whether the session may not see the arguments of a request that can concern any key.
+pub fn hides_foreign_arguments(server: &Server, session: &Session) -> bool {
+    confined_user(server, session).is_some_and(|user| !may_see_all_keys(&user, None))
+}
+
+/// Redacts the lines of MONITOR for the session's user. The option and the rights can change while it watches, so each line gets
+/// those of its moment.
+pub fn redactor(server: &Server, session: &Session) -> Option<Redactor> {
+    let name = session.username().to_vec();
+    let server = Arc::downgrade(&server.myself()?);
+    Some(Box::new(move |command, args, db| {
+        let server = server.upgrade().filter(|it| it.node.config().acl_filter_listings)?;
+        let user = server.users.all().find(&name).cloned();
+        if user.as_ref().is_some_and(|user| user.is_unlimited()) {
+            return None;
+        }
+        let subjects = Subjects::of(command, args, db, args.len());
+        let mut words = commandlog::presentable(command, args);
+        match user {
+            Some(user) => redact(&user, &subjects, &mut words),
+            None => subjects.redact(&mut words, false, |_, _| false),
+        }
+        Some(words)
+    }))
 }

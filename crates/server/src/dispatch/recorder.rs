@@ -151,7 +151,8 @@ impl CommandRecorder<'_> {
         let sizes = sizes.map(|amount| i64::try_from(amount).unwrap_or(i64::MAX));
         for (log, amount) in self.server.logs.iter().zip(sizes) {
             if log.wants(amount.unsigned_abs()) {
-                let short = crate::telemetry::commandlog::shortened(ran.entry.command, ran.args);
+                let short =
+                    crate::telemetry::commandlog::logged(ran.entry.command, ran.args, session.db);
                 let peer = session.remote.address.to_string();
                 log.add(self.now.0 / 1000, amount, short, peer, &session.name);
             }

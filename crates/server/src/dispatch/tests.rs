@@ -156,7 +156,7 @@ fn that_a_key_was_due_is_news_even_for_who_finds_it_so() {
 #[test]
 fn a_monitor_sees_which_database_a_transaction_selects() {
     let (server, _reactor) = server_with_mailbox();
-    server.node.monitors.add(Address { worker: 0, token: 7 });
+    server.node.monitors.add(Address { worker: 0, token: 7 }, None);
     let mut session = new_session(now());
     for line in ["MULTI", "SELECT 5", "GET key", "SELECT 3", "EXEC"] {
         assert!(run_as_sent(&mut session, &server, line));

@@ -9,6 +9,7 @@ use larder_script::Scripts;
 use parking_lot::Mutex;
 
 use crate::system::clock::Instant;
+use crate::telemetry::subjects::REDACTED;
 
 /// What is answered while a script holds up who would serve.
 pub const BUSY_WITH_SCRIPT: CommandError = CommandError::text(
@@ -128,11 +129,14 @@ impl SlowScripts {
         }
     }
 
-    /// What FUNCTION STATS tells of the function that runs.
+    /// What FUNCTION STATS tells of the function that runs. A redacted request shows only the command and the function.
     ///
     /// # Errors
     /// If it is a script.
-    pub fn write_running(&self) -> Result<impl FnOnce(&mut Reply<'_>) + use<>, CommandError> {
+    pub fn write_running(
+        &self,
+        is_redacted: bool,
+    ) -> Result<impl FnOnce(&mut Reply<'_>) + use<>, CommandError> {
         let scripts = self.running.lock();
         let function = self.functions.lock().first().cloned();
         if let Some(script) = scripts.first().filter(|_| function.is_none()) {
@@ -145,7 +149,9 @@ impl SlowScripts {
             reply.bulk(running.function.as_deref().unwrap_or_default());
             reply.bulk(b"command");
             reply.array(running.request.len());
-            running.request.iter().for_each(|word| reply.bulk(word));
+            for (at, word) in running.request.iter().enumerate() {
+                reply.bulk(if is_redacted && at > 1 { REDACTED } else { word });
+            }
             reply.bulk(b"duration_ms");
             let millis = running.began.elapsed().as_millis();
             reply.integer(i64::try_from(millis).unwrap_or(i64::MAX));

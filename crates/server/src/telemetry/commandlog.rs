@@ -7,8 +7,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use larder_commands::rules::Secrets;
 use larder_commands::{Args, Command};
 use larder_engine::request::OwnedArgs;
+use larder_store::DbIndex;
 use parking_lot::Mutex;
 
+use super::subjects::{REDACTED, Subjects};
 use crate::config::options;
 
 /// Arguments kept of an entry.
@@ -30,6 +32,8 @@ pub struct Remarkable {
     pub amount: i64,
     /// The request, shortened.
     pub args: OwnedArgs,
+    /// The keys and channels among `args`.
+    pub subjects: Subjects,
     /// The client's address.
     pub peer: String,
     /// The client's name, or its beginning.
@@ -68,7 +72,14 @@ impl CommandLog {
     }
 
     /// Adds an entry.
-    pub fn add(&self, at_s: i64, amount: i64, args: OwnedArgs, peer: String, name: &[u8]) {
+    pub fn add(
+        &self,
+        at_s: i64,
+        amount: i64,
+        (args, subjects): (OwnedArgs, Subjects),
+        peer: String,
+        name: &[u8],
+    ) {
         if self.len_max.load(Ordering::Relaxed) == 0 {
             // Off: no number is given away.
             return;
@@ -77,7 +88,7 @@ impl CommandLog {
         let mut inner = self.inner.lock();
         let id = inner.0;
         inner.0 += 1;
-        inner.1.push_front(Remarkable { id, at_s, amount, args, peer, name });
+        inner.1.push_front(Remarkable { id, at_s, amount, args, subjects, peer, name });
         inner.1.truncate(self.len_max.load(Ordering::Relaxed));
     }
 
@@ -130,7 +141,7 @@ fn is_secret(secrets: Secrets, args: Args<'_>, at: usize) -> bool {
 pub fn presentable(command: &Command, args: Args<'_>) -> OwnedArgs {
     let secrets = command.row(args).rules.secrets;
     let show = |(at, arg): (usize, &&[u8])| {
-        if is_secret(secrets, args, at) { b"(redacted)".to_vec() } else { arg.to_vec() }
+        if is_secret(secrets, args, at) { REDACTED.to_vec() } else { arg.to_vec() }
     };
     args.all().iter().enumerate().map(show).collect()
 }
@@ -138,12 +149,11 @@ pub fn presentable(command: &Command, args: Args<'_>) -> OwnedArgs {
 /// The same, shortened to what a log keeps.
 pub fn shortened(command: &Command, args: Args<'_>) -> OwnedArgs {
     let secrets = command.row(args).rules.secrets;
-    let count = args.len();
-    let kept = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
+    let (count, kept) = (args.len(), kept_of(args));
     let mut short: OwnedArgs = Vec::with_capacity(kept + 1);
     for (at, arg) in args.all().iter().enumerate().take(kept) {
         short.push(match is_secret(secrets, args, at) {
-            true => b"(redacted)".to_vec(),
+            true => REDACTED.to_vec(),
             false => shortened_argument(arg),
         });
     }
@@ -151,6 +161,16 @@ pub fn shortened(command: &Command, args: Args<'_>) -> OwnedArgs {
         short.push(format!("... ({} more arguments)", count - kept).into_bytes());
     }
     short
+}
+
+/// The shortened request, with what is needed to redact it for a reader.
+pub fn logged(command: &Command, args: Args<'_>, db: DbIndex) -> (OwnedArgs, Subjects) {
+    (shortened(command, args), Subjects::of(command, args, db, kept_of(args)))
+}
+
+/// The number of arguments that a log keeps.
+fn kept_of(args: Args<'_>) -> usize {
+    if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() }
 }
 
 /// An argument, or its beginning and the number of bytes that are left out.
@@ -171,7 +191,7 @@ mod tests {
     fn a_long_name_is_not_kept_with_every_entry() {
         let log = CommandLog::new(0, 2);
         for name in [&b"short"[..], &[b'n'; 100_000]] {
-            log.add(1, 2, Vec::new(), String::new(), name);
+            log.add(1, 2, Default::default(), String::new(), name);
         }
         let lens: Vec<usize> = log.newest(2).iter().map(|entry| entry.name.len()).collect();
         assert_eq!(lens, [NAME_BYTES_MAX, 5]);

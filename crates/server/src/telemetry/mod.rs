@@ -38,3 +38,4 @@ impl KeyStats {
         self.hot.tick(now);
     }
 }
+pub mod subjects;

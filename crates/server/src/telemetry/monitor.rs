@@ -5,6 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use larder_commands::{Args, Command, Flags};
 use larder_engine::Engine;
+use larder_engine::request::OwnedArgs;
 use larder_engine::restrictions::{Restriction, Restrictions};
 use larder_net::PeerAddr;
 use larder_store::DbIndex;
@@ -14,9 +15,12 @@ use super::commandlog;
 use crate::client::session::Session;
 use crate::pubsub::{Address, Broadcast, Message};
 
+/// Returns the arguments of a request in a database as one watcher may see them, or `None` if that watcher may see everything.
+pub type Redactor = Box<dyn Fn(&Command, Args<'_>, DbIndex) -> Option<OwnedArgs> + Send>;
+
 /// The clients in MONITOR.
 pub struct Monitors {
-    all: Mutex<Vec<Address>>,
+    all: Mutex<Vec<(Address, Option<Redactor>)>>,
     restrictions: Restrictions,
 }
 
@@ -33,10 +37,10 @@ impl Monitors {
     }
 
     /// Adds a watcher.
-    pub fn add(&self, who: Address) {
+    pub fn add(&self, who: Address, redactor: Option<Redactor>) {
         let mut all = self.all.lock();
-        if !all.contains(&who) {
-            all.push(who);
+        if all.iter().all(|(other, _)| *other != who) {
+            all.push((who, redactor));
         }
         self.restrictions.set(Restriction::Monitored, !all.is_empty());
     }
@@ -44,13 +48,13 @@ impl Monitors {
     /// Removes a watcher.
     pub fn remove(&self, who: Address) {
         let mut all = self.all.lock();
-        all.retain(|other| *other != who);
+        all.retain(|(other, _)| *other != who);
         self.restrictions.set(Restriction::Monitored, !all.is_empty());
     }
 
     /// A watcher has moved to another worker.
     pub fn readdress(&self, old: Address, new: Address) {
-        self.all.lock().iter_mut().filter(|at| **at == old).for_each(|at| *at = new);
+        self.all.lock().iter_mut().filter(|(at, _)| *at == old).for_each(|(at, _)| *at = new);
     }
 
     /// Shows a request of a client.
@@ -75,16 +79,23 @@ impl Monitors {
     ) {
         let since =
             crate::system::clock::time_of_day().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let mut line =
-            format!("+{}.{:06} [{} {from}]", since.as_secs(), since.subsec_micros(), db.0)
-                .into_bytes();
-        for arg in commandlog::presentable(command, args) {
-            line.push(b' ');
-            quote(&mut line, &arg);
+        let head = format!("+{}.{:06} [{} {from}]", since.as_secs(), since.subsec_micros(), db.0);
+        let message = |words: OwnedArgs| {
+            let mut line = head.clone().into_bytes();
+            for word in words {
+                line.push(b' ');
+                quote(&mut line, &word);
+            }
+            line.extend_from_slice(b"\r\n");
+            Broadcast::new(Message::Raw(line))
+        };
+        let mut whole = message(commandlog::presentable(command, args));
+        for (at, redactor) in self.all.lock().iter() {
+            match redactor.as_ref().and_then(|redact| redact(command, args, db)) {
+                Some(words) => message(words).send(engine, *at),
+                None => whole.send(engine, *at),
+            }
         }
-        line.extend_from_slice(b"\r\n");
-        let mut broadcast = Broadcast::new(Message::Raw(line));
-        self.all.lock().iter().for_each(|at| broadcast.send(engine, *at));
     }
 }
 
