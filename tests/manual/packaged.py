@@ -9,6 +9,8 @@ from pages import ROOT
 CHART_EXCEPTIONS = {"dir", "aclfile", "sentinel-anonymous"}
 # The default of a value also reaches the nodes of an earlier release during an upgrade or a rollback, and those refuse this rule.
 RULE_EXCEPTIONS = {"+config|get|notify-keyspace-events"}
+# A new default would take that command from the applications of existing releases.
+RULE_EXCEPTIONS |= {"-migrate"}
 # The image sets the first two, and Compose has one password.
 IMAGE_EXCEPTIONS = {"dir", "bind", "aclfile", "masteruser"}
 # compose.yaml keeps its released ports, and its one password.

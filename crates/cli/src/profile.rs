@@ -55,6 +55,9 @@ pub struct State {
     /// still run a release that refuses it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reads_keyspace_events: bool,
+    /// The applications' user may not run MIGRATE, which sends keys to any address. Earlier profiles keep that right.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub denies_migrate: bool,
     /// The SHA-256 of each file as `init` last generated it. A file that differs was edited.
     pub generated: BTreeMap<String, String>,
 }

@@ -1,7 +1,7 @@
 //! Adds a profile's addresses to the recommended file of HAProxy, and what HAProxy needs on an application's machine. Its rules for
 //! balancing belong in packaging/recommended.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use crate::profile::State;
 
@@ -46,7 +46,7 @@ pub fn render(state: &State, own_zone: Option<&str>) -> String {
                 }
             }
             ["server", ..] => {}
-            ["bind", _] if is_local(state) => lines.push(line.replace(" :", " 127.0.0.1:")),
+            ["bind", _] => lines.extend(binds(state, line)),
             _ => lines.push(line.to_owned()),
         }
     }
@@ -75,6 +75,21 @@ pub fn notes(state: &State, earlier: Option<&str>) -> Vec<String> {
 /// Without a name, applications reach HAProxy as localhost. Nodes on the same machine have its port on their own addresses.
 fn is_local(state: &State) -> bool {
     state.names.is_empty() || state.bind_own_address
+}
+
+/// The template's line listens on all addresses of IPv4. IPv6 is added only where the profile shows that it is in use, because
+/// HAProxy would not start on a machine without it.
+fn binds(state: &State, line: &str) -> Vec<String> {
+    let on = |address: &str| line.replace(" :", &format!(" {address}:"));
+    let mut hosts = state.names.iter().chain(state.machines.iter().map(|it| &it.host));
+    if is_local(state) {
+        let names_loopback = state.names.iter().any(|name| name.parse() == Ok(Ipv6Addr::LOCALHOST));
+        [on("127.0.0.1")].into_iter().chain(names_loopback.then(|| on("[::1]"))).collect()
+    } else if hosts.any(|host| host.parse::<Ipv6Addr>().is_ok()) {
+        vec![line.to_owned(), on("[::]") + " v6only"]
+    } else {
+        vec![line.to_owned()]
+    }
 }
 
 /// The template's line for its first server, for another one.

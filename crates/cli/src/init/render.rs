@@ -58,10 +58,12 @@ pub fn logins(changes: &mut Changes, secrets: &Secrets) -> Result<(), String> {
     };
     let mut acl = String::new();
     for (user, rules) in users() {
-        let rules = match state.reads_keyspace_events {
-            true => rules.to_owned(),
-            false => rules.replace(" +config|get|notify-keyspace-events", ""),
+        let is_kept = |rule: &&str| match *rule {
+            "+config|get|notify-keyspace-events" => state.reads_keyspace_events,
+            "-migrate" => state.denies_migrate,
+            _ => true,
         };
+        let rules = rules.split(' ').filter(is_kept).collect::<Vec<_>>().join(" ");
         acl += &format!("user {user} #{} {rules}\n", sha256(password(user)?.as_bytes()));
     }
     let own = format!(

@@ -137,6 +137,46 @@ fn the_files_for_other_programs_follow_the_flags() {
 }
 
 #[test]
+fn haproxy_listens_on_ipv6_where_the_profile_uses_it() {
+    let folder = Folder::new("init-ipv6");
+    for (number, (flags, binds)) in [
+        ("10.0.0.1=a --name balancer.example", ":6379"),
+        ("10.0.0.1=a --name fd00::9", ":6379 [::]:6379 v6only"),
+        ("fd00::1=a --name balancer.example", ":6379 [::]:6379 v6only"),
+        ("127.0.0.2=a --bind-own-address --name ::1", "127.0.0.1:6379 [::1]:6379"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        expect(&folder, &format!("init p{number} {flags}"), true, "");
+        let file = fs::read_to_string(folder.path(&format!("p{number}/application/haproxy.cfg")));
+        let file = file.unwrap();
+        let found = file.lines().filter_map(|line| line.trim().strip_prefix("bind "));
+        assert_eq!(
+            found.collect::<Vec<_>>().join(" "),
+            format!("{binds} {}", binds.replace("6379", "6380"))
+        );
+    }
+}
+
+#[test]
+fn only_new_profiles_deny_migrate_to_applications() {
+    let folder = Folder::new("init-migrate");
+    let denies = || {
+        let users = fs::read_to_string(folder.path("p/nodes/10.0.0.1/users.acl")).unwrap();
+        users.lines().any(|line| line.starts_with("user default ") && line.contains(" -migrate "))
+    };
+    expect(&folder, INIT, true, "");
+    assert!(denies());
+    let path = folder.path("p/profile.json");
+    let mut state: Value = serde_json::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
+    state.as_object_mut().unwrap().remove("deniesMigrate").unwrap();
+    fs::write(path, state.to_string()).unwrap();
+    expect(&folder, "init p", true, "");
+    assert!(!denies());
+}
+
+#[test]
 fn a_witness_is_a_seed_but_gets_no_data_and_no_clients() {
     let folder = Folder::new("init-witness");
     expect(&folder, "init p a=x b=y --witness w=z", true, "");
