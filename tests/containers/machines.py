@@ -28,14 +28,16 @@ exec nsenter --target "$pid" --mount --uts --ipc --net --pid --cgroup --root --w
 
 def base_system() -> Path:
     """The files that all machines start from. They are fetched once, in this machine's release of Debian if it has one."""
-    folder = Path(os.environ.get("LARDER_MACHINE_ROOT") or PACKAGING.parent / "target/tools/machine")
+    folder = Path(os.environ.get("LARDER_MACHINE_ROOT") or PACKAGING.parent / "target/tools/machine-with-redis")
     if not folder.exists():
         system, draft = platform.freedesktop_os_release(), folder.with_name(f"{folder.name}.new")
         shutil.rmtree(draft, ignore_errors=True)
         draft.parent.mkdir(parents=True, exist_ok=True)
-        options = ["--variant=apt", "--include=systemd,systemd-sysv,adduser,sudo", "--dpkgopt=force-unsafe-io"]
+        options = ["--variant=apt", "--include=systemd,systemd-sysv,adduser,sudo,needrestart,redis-server", "--dpkgopt=force-unsafe-io"]
         subprocess.run(["mmdebstrap", *options, system["VERSION_CODENAME"] if system["ID"] == "debian" else "stable", draft], check=True)
         draft.rename(folder)
+    for program in "usr/sbin/needrestart", "usr/bin/redis-server":
+        assert (folder / program).exists(), f"{folder} lacks {program}"
     return folder
 
 
@@ -83,6 +85,9 @@ class Machine:
             (self.root / "etc" / name).write_text(f"{text}\n")
         for unit in "apt-daily.timer", "apt-daily-upgrade.timer", "console-getty.service":
             (self.root / "etc/systemd/system" / unit).symlink_to("/dev/null")
+        # Redis runs only where a scenario enables it. needrestart asks no question, as on Ubuntu Server.
+        (self.root / "etc/systemd/system/multi-user.target.wants/redis-server.service").unlink()
+        (self.root / "etc/needrestart/conf.d/automatic.conf").write_text("$nrconf{restart} = 'a';\n")
         ip(f"netns add {self.name}")
         ip(f"link add {self.name} up master bridge0 type veth peer name eth0 netns {self.name}")
         for line in f"address add {self.address}/24 dev eth0", "link set eth0 up", "link set lo up":

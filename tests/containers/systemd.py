@@ -1,6 +1,6 @@
 """Installs, upgrades and purges the Debian packages on machines with systemd, by the commands of docs/operate.
 
-Usage: systemd.py PACKAGES OLD_PROGRAM OLD_COMMIT [single | cluster]...
+Usage: systemd.py PACKAGES OLD_PROGRAM OLD_COMMIT [single | neighbour | cluster]...
 """
 
 import os
@@ -94,6 +94,11 @@ def single(site: Site) -> None:
     assert "no password is set" in warnings and "Ready to accept" not in warnings and "<4>" not in warnings, warnings
     print("  a single server is upgraded and restarted, with its data and its edited file; the journal knows its warnings")
 
+    threads = machine.run(f"cut -d ' ' -f 2,19 /proc/{server_pid(machine)}/task/*/stat").splitlines()
+    nice = {name: int(value) for name, value in map(str.split, threads)}
+    assert nice["(free)"] > nice["(worker-0)"] < nice["(save)"], nice
+    print("  background threads give way to the workers")
+
     machine.run("systemctl enable --now larder-backup.timer; systemctl start larder-backup.service; larder check /var/lib/larder-backup/*/")
     lines = "dir /srv/larder\\nlogfile /var/log/larder/larder.log\\nbind 127.0.0.1 10.0.0.99\\n"
     machine.run(f"install -d -o larder /srv/larder; printf '{lines}' >> /etc/larder/larder.conf")
@@ -111,6 +116,42 @@ def single(site: Site) -> None:
     assert not left, left
     machine.pull_plug()
     print("  a purge leaves nothing")
+
+
+def neighbour(site: Site) -> None:
+    machine = new_machine(site, 8, "new")
+    machine.run("systemctl enable --now redis-server; redis-cli set order 1; redis-cli save")
+
+    def redis_keeps_its_port() -> None:
+        machine.run("systemctl stop redis-server; sleep 3; systemctl start redis-server")
+        assert machine.run("redis-cli get order") == "1" and server_pid(machine) == "0"
+
+    assert "systemctl enable --now larder" in machine.run(f"{INSTALL} ./new.deb")
+    assert "Another program has this port" in machine.run("journalctl --sync; systemctl status --full larder", check=False)
+    redis_keeps_its_port()
+    machine.run(f"{INSTALL} --reinstall ./new.deb")
+    machine.reboot()
+    redis_keeps_its_port()
+    print("  beside Redis, the service gives up and says why; it stays off when Redis restarts, after an upgrade and after a reboot")
+
+    machine.run("systemctl enable larder")
+    machine.reboot()
+    redis_keeps_its_port()
+    machine.run("echo 'port 6390' >> /etc/larder/larder.conf; systemctl enable --now larder; larder cli -p 6390 ping")
+    print("  enabled by hand, it still leaves the port to Redis at a boot, and it starts with another port")
+
+    # Without this control, the upgrades of the cluster would also pass with a needrestart that does nothing.
+    redis_pid = "systemctl show --property=MainPID --value redis-server"
+    before = machine.run(redis_pid)
+    machine.run("cd /usr/bin; cp redis-check-rdb replacement; mv replacement redis-check-rdb")
+    machine.run(f"{INSTALL} --reinstall ./new.deb; larder cli -p 6390 ping")
+    assert machine.run(redis_pid) != before
+    print("  needrestart restarts other services whose programs were replaced")
+
+    machine.run(f"apt-get purge -y larder; {INSTALL} ./old.deb; {INSTALL} ./new.deb")
+    redis_keeps_its_port()
+    machine.pull_plug()
+    print("  an upgrade ends the attempts of an earlier release to get the port")
 
 
 class Writer(threading.Thread):
@@ -177,6 +218,7 @@ def upgrade(site: Site, machines: list[Machine], flags: str = "") -> None:
     with ThreadPoolExecutor() as pool:
         outputs = list(pool.map(lambda machine: machine.run(f"{INSTALL} {flags} ./new.deb"), machines))
     assert list(map(server_pid, machines)) == before and all("larder cluster restart" in output for output in outputs), outputs
+    assert all(re.search(r"deferred:\s+systemctl restart larder.service", output) for output in outputs), outputs
     (finding,) = [line for line in healthy_status(site).splitlines() if "older program" in line]
     assert all(machine.address in finding for machine in machines), finding
     site.shell("larder cluster restart --profile prod --yes")
@@ -241,7 +283,7 @@ def main(packages: str, old_program: str, old_commit: str, *names: str) -> None:
         for name, pattern in ("new", "larder_*.deb"), ("tools", "larder-tools_*.deb"):
             shutil.copy(next(Path(packages).glob(pattern)), site.folder / f"{name}.deb")
         try:
-            for scenario in single, cluster:
+            for scenario in single, neighbour, cluster:
                 if not names or scenario.__name__ in names:
                     print(scenario.__name__)
                     scenario(site)

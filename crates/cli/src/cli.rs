@@ -4,13 +4,16 @@
 mod arguments;
 mod bulk;
 mod cluster;
+mod cluster_create;
 mod format;
 mod hint;
 mod history;
 mod printer;
 mod prompt;
 mod session;
+mod snapshot;
 
+use std::ffi::OsString;
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
@@ -49,9 +52,23 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     ExitCode::from(if arguments.as_redis_cli { status.min(1) } else { status })
 }
 
+/// The arguments of the program that replace `--cluster create`, if `words` have that flag before any command. `declared` is this
+/// subcommand.
+pub fn as_cluster_create(declared: &clap::Command, words: &[OsString]) -> Option<Vec<OsString>> {
+    let says_yes = cluster_create::YES_VARIABLES
+        .iter()
+        .any(|name| std::env::var_os(name).is_some_and(|value| value == "1"));
+    let translated = cluster_create::translate(words, says_yes)?;
+    // After a command, as in `RPUSH list --cluster create`, these words are data, and clap accepts them.
+    let parsed = declared.clone().no_binary_name(true).try_get_matches_from(words);
+    parsed.is_err().then_some(translated)
+}
+
 fn run_mode(console: &mut Console, arguments: &Arguments) -> u8 {
     let result = if arguments.scan {
         bulk::scan(console, arguments)
+    } else if let Some(target) = &arguments.rdb {
+        snapshot::save(console, target)
     } else if arguments.pipe {
         bulk::pipe(console, arguments)
     } else if arguments.eval.is_some() || !arguments.command.is_empty() {

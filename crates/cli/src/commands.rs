@@ -8,7 +8,8 @@ use clap::{CommandFactory, Parser};
 
 use crate::{address, complain};
 use crate::{
-    check, cli, cluster, finish, geo, import, init, keys, manual, memcached, tls_init, top, up,
+    check, cli, cluster, discard_aof, finish, geo, import, init, keys, manual, memcached, tls_init,
+    top, up,
 };
 
 const HELP: &str = "{usage-heading} {usage}\n\n{about-with-newline}\n{all-args}{after-help}";
@@ -45,6 +46,8 @@ enum Command {
     Compare(Box<import::CompareArguments>),
     /// Verify an RDB file, an append-only file, its manifest, a configuration file or a backup
     Check(check::Arguments),
+    /// Delete an append-only file that a node has set aside after a failover
+    DiscardAof(discard_aof::Arguments),
     /// Create a CA and certificates for trying out TLS
     TlsInit(tls_init::Arguments),
     /// Print completions for a shell
@@ -87,6 +90,12 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     }
     let is_redis_cli = rest.first().is_some_and(|first| first == cli::AS_REDIS_CLI);
     let usage_status = ExitCode::from(if is_redis_cli { 1 } else { usage_status(name) });
+    if name == "cli"
+        && let Some(words) = cli::as_cluster_create(subcommand, &rest)
+    {
+        let is_done = run(&words)? == ExitCode::SUCCESS;
+        return Some(ExitCode::from(u8::from(!is_done)));
+    }
     let rest = match address::normalize(subcommand, rest) {
         Ok(rest) => rest,
         Err(reason) => {
@@ -123,6 +132,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
         Command::Import(arguments) => import::import(&arguments),
         Command::Compare(arguments) => import::compare(&arguments),
         Command::Check(arguments) => check::run(&arguments),
+        Command::DiscardAof(arguments) => finish(discard_aof::run(&arguments)),
         Command::TlsInit(arguments) => finish(tls_init::run(&arguments)),
         Command::Completions { shell } => manual::print(&manual::completions(shell, self::tree())),
         Command::Man => manual::print(&manual::man(self::tree())),

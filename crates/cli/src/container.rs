@@ -2,7 +2,9 @@
 //! configuration file first, and the container's command after it:
 //! `larder server larder.conf redis-server redis.conf --appendonly yes`.
 
+mod bitnami;
 pub mod compat;
+mod environment;
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};

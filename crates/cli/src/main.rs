@@ -9,6 +9,7 @@ mod cli;
 mod cluster;
 mod commands;
 mod container;
+mod discard_aof;
 mod endpoint;
 mod geo;
 mod hints;
@@ -38,10 +39,14 @@ use std::process::ExitCode;
 
 use larder_server::MemoryProbe;
 use larder_server::config::{RawConfig, reference};
+use larder_server::startup::StartError;
 use larder_server::startup::memcached::AsMemcached;
 
 #[global_allocator]
 static ALLOCATOR: alloc::Counting = alloc::Counting;
+
+/// The exit status of `larder server` if another program has one of its ports. packaging/larder.service does not restart it then.
+const PORT_TAKEN: u8 = 78;
 
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
@@ -75,7 +80,8 @@ fn main() -> ExitCode {
     if let Some(reason) = first.filter(|_| !is_called("-server")).and_then(hints::unknown_command) {
         return finish(Err(reason));
     }
-    if args.first().is_some_and(|first| first == "server") {
+    let is_subcommand = args.first().is_some_and(|first| first == "server");
+    if is_subcommand {
         args.remove(0);
         up::end_with_parent();
     }
@@ -90,18 +96,24 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
-    serve(base.as_deref(), args, None)
+    // In the place of redis-server, every failure has that program's status.
+    serve(base.as_deref(), args, None, if is_subcommand { PORT_TAKEN } else { 1 })
 }
 
 /// Runs the server with a file and options as redis-server takes them, after the lines of `base`.
-fn serve(base: Option<&Path>, args: Vec<OsString>, memcached: Option<AsMemcached>) -> ExitCode {
+fn serve(
+    base: Option<&Path>,
+    args: Vec<OsString>,
+    memcached: Option<AsMemcached>,
+    status_if_port_taken: u8,
+) -> ExitCode {
     let args: Result<Vec<String>, _> = args.into_iter().map(OsString::into_string).collect();
     let Ok(args) = args else {
         // It is not shown: it may be a password.
         complain(&"An argument is not valid UTF-8");
         return ExitCode::from(1);
     };
-    let variables = match container::compat::Variables::read() {
+    let variables = match container::compat::Variables::read(&args) {
         Ok(variables) => variables,
         Err(reason) => return finish(Err(reason)),
     };
@@ -125,7 +137,14 @@ fn serve(base: Option<&Path>, args: Vec<OsString>, memcached: Option<AsMemcached
     #[cfg(target_os = "linux")]
     pieces::install();
     alloc::purge_beside();
-    finish(larder_server::startup::serve(&raw, memory_probe(), memcached))
+    match larder_server::startup::serve(&raw, memory_probe(), memcached) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(StartError::PortTaken(reason)) => {
+            complain(&reason);
+            ExitCode::from(status_if_port_taken)
+        }
+        Err(StartError::Other(reason)) => finish(Err(reason)),
+    }
 }
 
 fn memory_probe() -> MemoryProbe {

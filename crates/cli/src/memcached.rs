@@ -149,7 +149,7 @@ pub fn run(arguments: Arguments, given: &[OsString]) -> ExitCode {
             translation.notices.iter().for_each(|notice| crate::complain(notice));
             let words = translation.words.into_iter().map(OsString::from).collect();
             let memcached = AsMemcached::new(change_user, translation.password_file, is_pure_cache);
-            crate::serve(None, words, Some(memcached))
+            crate::serve(None, words, Some(memcached), 1)
         }
         Err(reason) => {
             crate::complain(&reason);

@@ -26,7 +26,7 @@ use crate::durability::leftovers::{self, warn_unless_writable};
 use crate::durability::{aof, aof_load, save};
 use crate::node::Node;
 use crate::node::certificates;
-use crate::node::listening::BoundListeners;
+use crate::node::listening::{self, BoundListeners};
 use crate::node::memory::MemoryProbe;
 use crate::node::worker_messages::WorkerHandle;
 use crate::regions;
@@ -41,6 +41,20 @@ use crate::system::threads;
 use crate::system::{arguments, daemon, memory_limit};
 use crate::worker::Worker;
 
+/// Why a server has not started, or has failed later.
+pub enum StartError {
+    /// Another program listens on one of its ports. A supervisor that tried again would take the port when that program restarts.
+    PortTaken(String),
+    /// Any other reason.
+    Other(String),
+}
+
+impl From<String> for StartError {
+    fn from(reason: String) -> StartError {
+        StartError::Other(reason)
+    }
+}
+
 /// Runs a server until it is told to end. Only `larder memcached` passes `memcached`.
 ///
 /// # Errors
@@ -49,14 +63,14 @@ pub fn serve(
     raw: &RawConfig,
     memory: MemoryProbe,
     mut memcached: Option<AsMemcached>,
-) -> Result<(), String> {
+) -> Result<(), StartError> {
     let (config, _) = validation::parse(raw, &table::registry(&[]), table::catalog())?;
     let supervisor = Supervisor::find(config.supervised);
     // A supervised server stays where the supervisor sees it, as in Redis.
     let background = config.daemonize && supervisor == Supervisor::Nobody;
     if background {
         if !daemon::is_here() {
-            return daemon::start(&raw.input);
+            return Ok(daemon::start(&raw.input)?);
         }
         daemon::leave_terminal();
     }
@@ -80,8 +94,13 @@ pub fn serve(
         ));
     }
     // The log is all that is read of a server in the background.
-    run(raw, config, memory, supervisor, background, memcached)
-        .inspect_err(|reason| warning(reason))
+    let bus = cluster::settings::port(&config).ok().filter(|_| config.cluster_enabled);
+    if let Some(reason) = listening::find_taken_port(&config, bus) {
+        warning(&reason);
+        return Err(StartError::PortTaken(reason));
+    }
+    let result = run(raw, config, memory, supervisor, background, memcached);
+    Ok(result.inspect_err(|reason| warning(reason))?)
 }
 
 /// The same from the moment on when there is a log.

@@ -12,6 +12,7 @@ use crate::foreign::{root, run as run_program};
 
 /// The sample configuration, which the first installation of the service copies to /etc/larder.
 pub const SAMPLE: &str = "usr/share/larder/larder.conf";
+const NEEDRESTART: &str = "etc/needrestart/conf.d/larder.conf";
 const MAINTAINER: &str = "The Larder developers";
 
 struct Package {
@@ -48,6 +49,8 @@ pub fn build(program: &Program, target: &Path) -> Result<[String; 2]> {
         let text = fs::read(own.join("debian").join(script))?;
         put(&staged, &format!("DEBIAN/{script}"), &text, 0o755)?;
     }
+    put(&staged, NEEDRESTART, &fs::read(own.join("debian/needrestart.conf"))?, 0o644)?;
+    put(&staged, "DEBIAN/conffiles", format!("/{NEEDRESTART}\n").as_bytes(), 0o644)?;
     fs::create_dir_all(staged.join("etc/larder"))?;
     Ok([SERVICE.complete(program, target)?, TOOLS.complete(program, target)?])
 }

@@ -26,6 +26,7 @@ use manifest::{Manifest, Settings};
 pub use place::Place;
 use series::State;
 use snapshots::Files;
+pub use transfer::begin as fetch_snapshot;
 
 /// Saves all shards, or a standalone server, into a folder. Without `keep`, the backup replaces the one that lies directly in the
 /// folder. With it, the backup gets a subfolder, and the folder keeps that many backups.

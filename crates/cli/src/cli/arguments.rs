@@ -15,7 +15,7 @@ pub const AS_REDIS_CLI: &str = "--as-redis-cli";
 const ALTERNATIVES: [(&[&str], &str); 5] = [
     (&["--bigkeys", "--memkeys", "--memkeys-samples", "--keystats"], "larder keys"),
     (&["--stat", "--hotkeys", "--latency", "--latency-history", "--latency-dist"], "larder top"),
-    (&["--rdb", "--functions-rdb"], "larder cluster backup"),
+    (&["--functions-rdb"], "larder cluster backup"),
     (&["--cluster"], "larder cluster"),
     (&["--replica", "--slave"], "MONITOR"),
 ];
@@ -28,6 +28,7 @@ const ALTERNATIVES: [(&[&str], &str); 5] = [
     after_help = "Without a command it opens a prompt, or reads one command a line from a pipe. It follows the redirects of a cluster.\n\
     Without an address it reaches the whole cluster of the profile or of a running larder up, or else 127.0.0.1:6379.\n\
     Exit status: 0 without errors, 1 after an error reply, 2 for wrong arguments, 3 without a connection or a reply.\n\
+    --cluster create NODE... [--cluster-replicas N] [--cluster-yes] runs larder cluster create.\n\
     Under the name redis-cli or valkey-cli, it has the output and the exit status of that program."
 )]
 pub struct Arguments {
@@ -97,6 +98,9 @@ pub struct Arguments {
     /// Give up on --pipe if the server is silent for this long; 0 means no limit
     #[arg(long, value_name = "SECONDS", requires = "pipe", default_value = "30", value_parser = seconds)]
     pub pipe_timeout: Duration,
+    /// Save the server's snapshot in this file; - is the standard output
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["request", "additions", "scan", "pipe"])]
+    pub rdb: Option<PathBuf>,
     /// Run a Lua script; the arguments are its keys, a lone comma, and its other arguments
     #[arg(long, value_name = "FILE", group = "request")]
     pub eval: Option<PathBuf>,
@@ -136,5 +140,6 @@ fn seconds(text: &str) -> Result<Duration, &'static str> {
 pub fn alternative(error: &clap::Error) -> Option<String> {
     let flag = error.get(clap::error::ContextKind::InvalidArg)?.to_string();
     let (_, other) = ALTERNATIVES.iter().find(|(flags, _)| flags.contains(&flag.as_str()))?;
-    Some(format!("{flag} is not supported. Use `{other}` instead."))
+    let except = if flag == "--cluster" { ", except for --cluster create" } else { "" };
+    Some(format!("{flag} is not supported{except}. Use `{other}` instead."))
 }

@@ -218,7 +218,14 @@ impl Session {
         self.connection_to(&self.address.clone())
     }
 
-    /// The same for any node.
+    /// The same connection, for a protocol that leaves it of no use to the session.
+    pub fn take_own_connection(&mut self) -> Result<Connection, Stop> {
+        self.own_connection()?;
+        let connection = self.connections.remove(&self.address);
+        connection.ok_or(Stop::Unsupported("The connection to the server is closed"))
+    }
+
+    /// The connection to any node.
     pub fn connection_to(&mut self, address: &Address) -> Result<&mut Connection, Stop> {
         let timeout = self.reply_timeout.unwrap_or(Duration::MAX);
         let connection = self.connection(address)?;

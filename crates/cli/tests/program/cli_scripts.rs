@@ -147,3 +147,32 @@ fn under_its_name_the_output_and_the_exit_status_are_those_of_redis_cli() {
         compare(server.port, line, "");
     }
 }
+
+#[test]
+fn a_snapshot_is_saved_whole_or_not_at_all() {
+    let folder = Folder::new("cli-rdb");
+    let server = scene(&folder);
+    let copy = Folder::new("cli-rdb-copy");
+    let save = format!("--rdb {}", copy.0.join("dump.rdb").display());
+    assert_eq!(run(named("redis-cli"), server.port, &save, "").0, 0);
+    assert!(run(named("larder"), server.port, "--rdb -", "").1.starts_with("REDIS"));
+    let (status, _, error) = run(named("redis-cli"), server.port, "--rdb /missing/dump.rdb", "");
+    assert!(status == 1 && error.contains("Can't write /missing/dump.rdb"), "{error}");
+    server.ask("ACL SETUSER default -psync");
+    let (status, _, error) = run(named("redis-cli"), server.port, &save, "");
+    assert!(status == 1 && error.contains("NOPERM"), "{error}");
+    assert_eq!(larder().dir(&copy).start().ask("DBSIZE"), 3);
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn redis_cli_creates_a_cluster() {
+    let nodes = [(); 3].map(|()| larder().cluster_enabled().start());
+    let addresses = nodes.each_ref().map(|node| format!("127.0.0.1:{}", node.port)).join(" ");
+    let cli = |line: &str, input| run(named("redis-cli"), nodes[0].port, line, input);
+    assert_eq!(cli(&format!("--cluster create {addresses}"), "no\n").0, 1);
+    let (status, output, error) = cli(&format!("--cluster create {addresses} --cluster-yes"), "");
+    assert!(status == 0 && output.contains("3 shards"), "{output}{error}");
+    assert_eq!(cli("-c rpush list --cluster create", "").1, "2\n");
+    assert!(cli("--cluster fix 127.0.0.1:1", "").2.contains("Use `larder cluster`"));
+}

@@ -122,3 +122,29 @@ fn a_keeper_that_waits_for_its_disk_still_counts_as_alive() {
     assert_eq!(operator.read(), "OK");
     until("it is in sync again", || has_marker(&cluster[1]));
 }
+
+#[test]
+fn only_an_aof_that_was_set_aside_can_be_discarded() {
+    let folder = larder_testing::Folder::new("discard");
+    let path = |name: &str| folder.0.join(name).display().to_string();
+    let (own, aside) = (path("appendonlydir"), path("appendonlydir.diverged"));
+    std::fs::create_dir(&aside).unwrap();
+    folder.file("appendonlydir.diverged/appendonly.aof.manifest", "lost");
+    let server = larder().dir(&folder).option("appendonly", "yes").start();
+    until("the copy is found", || server.field("aof_diverged_copy") != "none");
+    std::os::unix::fs::symlink(&own, path("link.diverged")).unwrap();
+    for (words, reason) in [
+        (&[&own, "--yes"][..], "no AOF that was set aside"),
+        (&[&format!("{aside}/../appendonlydir"), "--yes"], "no AOF that was set aside"),
+        (&[&path("link.diverged/"), "--yes"], "no folder"),
+        (&[&path("other.diverged"), "--yes"], "does not exist"),
+        (&[&aside], "Nothing was deleted"),
+    ] {
+        let said = crate::harness::refusal(&[&["discard-aof"], words].concat());
+        assert!(said.contains(reason), "{words:?}: {said}");
+    }
+    let output = crate::harness::run(&["discard-aof", &aside, "--yes"]);
+    assert!(String::from_utf8_lossy(&output.stdout).contains("in 1 file"), "{output:?}");
+    until("the finding ends", || server.field("aof_diverged_copy") == "none");
+    assert!(std::fs::read_dir(own).unwrap().count() > 0);
+}

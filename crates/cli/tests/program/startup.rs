@@ -663,3 +663,20 @@ fn a_read_only_command_is_one_by_any_name() {
     assert_eq!(server.ask("ordered list"), ["1", "2"]);
     assert_eq!(server.ask("EXISTS key"), 0);
 }
+
+/// The packaged service gives up on this status, and retries after any other.
+#[test]
+fn a_taken_port_has_an_exit_status_of_its_own() {
+    let (folder, port) = (Folder::new("taken"), free_port());
+    let _taken = std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
+    let unit = include_str!("../../../../packaging/larder.service");
+    let status = unit.lines().find_map(|line| line.strip_prefix("RestartPreventExitStatus="));
+    let head = format!("server --dir {} --port {}", folder.0.display(), free_port());
+    for option in ["port", "memcached-port", "http-port", "cluster-enabled yes --cluster-port"] {
+        let output = run(&format!("{head} --{option} {port}").split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status.code(), status.unwrap().parse().ok(), "{option}: {output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("Another program has this port"));
+    }
+    let late = run(&format!("{head} --bind 192.0.2.1").split(' ').collect::<Vec<_>>());
+    assert_eq!(late.status.code(), Some(1));
+}

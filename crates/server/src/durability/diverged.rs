@@ -11,9 +11,12 @@ use super::host::DurabilityHost;
 use crate::config::Config;
 use crate::system::log::warning;
 
+/// The endings of the folders for the first and for the newest copy.
+pub const ENDINGS: [&str; 2] = ["diverged", "diverged-newest"];
+
 /// The names of the folders for the first and for the newest copy.
 fn folders(config: &Config) -> [String; 2] {
-    ["diverged", "diverged-newest"].map(|ending| format!("{}.{ending}", config.appenddirname))
+    ENDINGS.map(|ending| format!("{}.{ending}", config.appenddirname))
 }
 
 /// The folder of the oldest copy, by `look_for_copy`'s last findings.

@@ -290,6 +290,24 @@ pub fn check_ports(config: &Config, bus: Option<u16>) -> Result<(), String> {
     }
 }
 
+/// Names the first port of the configuration, or the port of the bus, on which another program listens.
+pub fn find_taken_port(config: &Config, bus: Option<u16>) -> Option<String> {
+    let all = ports(config).map(|(port, ..)| port).chain([config.http_port]).chain(bus);
+    let hosts = || config.bind.iter().map(|host| host.strip_prefix('-').unwrap_or(host));
+    let mut places =
+        all.filter(|port| *port != 0).flat_map(|port| hosts().map(move |it| (it, port)));
+    places.find_map(|(host, port)| {
+        let error = Listener::check_free(host, port).err()?;
+        let role = if bus == Some(port) { ", the cluster bus" } else { "" };
+        (error.kind() == io::ErrorKind::AddrInUse).then(|| {
+            format!(
+                "Could not listen on {host} port {port}{role}: {error}. Another program has this port, such as Redis or a second \
+                 Larder. Stop that program, or configure another port"
+            )
+        })
+    })
+}
+
 fn open_tcp(
     inner: &mut (Vec<BoundListener>, u64),
     config: &Config,

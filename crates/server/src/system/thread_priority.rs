@@ -66,8 +66,11 @@ pub fn give_way(_share: Share) {}
 fn may_end_by_asking() -> bool {
     // `/proc/self/status`, see proc(5).
     const FILTERED: &str = "Seccomp:\t2";
+    // A unit sets this if its filter allows the call, as packaging/larder.service does.
+    const ALLOWED_VARIABLE: &str = "LARDER_THREAD_PRIORITIES";
     // Set for every service, systemd.exec(5). Filters of containers refuse, and end nobody.
     std::env::var_os("INVOCATION_ID").is_some()
+        && std::env::var_os(ALLOWED_VARIABLE).is_none_or(|value| value != "yes")
         && std::fs::read_to_string("/proc/self/status").is_ok_and(|text| text.contains(FILTERED))
 }
 

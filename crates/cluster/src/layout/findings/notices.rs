@@ -33,10 +33,10 @@ pub(super) const KINDS: &[Kind] = &[
         name: "diverged_aof",
         verdict: Verdict::Healthy,
         meaning: "A former primary had writes that its successor may lack, and has kept its old AOF.",
-        cure: "Recover what you need from the folder that the finding names, and delete that folder.",
+        cure: "Recover what you need from the folder that the finding names. Then delete it with `larder discard-aof` on that node.",
         find: Find::Field("aof_diverged_copy", |node, folder| {
             format!(
-                "Node {node} had writes that its new primary may lack, and has kept its former AOF in {}. Recover what you need, and delete that folder.",
+                "Node {node} had writes that its new primary may lack, and has kept its former AOF in {}. Recover what you need, and delete that folder with `larder discard-aof` on that node.",
                 folder.escape_debug()
             )
         }),

@@ -1,0 +1,281 @@
+//! Turns the documented variables, the volume and the mounted files of Bitnami's images for Redis and Valkey into arguments of the
+//! server. The container's own arguments come later and override them, so Bitnami's chart, which passes everything, loses nothing.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::environment::Environment;
+use crate::{complain, password_file};
+
+/// Each variable exists with both prefixes, and the later one wins.
+const PREFIXES: [&str; 2] = ["REDIS_", "VALKEY_"];
+const PRODUCTS: [&str; 2] = ["redis", "valkey"];
+const DEFAULT_PORT: &str = "6379";
+
+/// The variables whose value is that of an option.
+const OPTIONS: [(&str, &str); 7] = [
+    ("ACLFILE", "aclfile"),
+    ("DATA_DIR", "dir"),
+    ("IO_THREADS", "io-threads"),
+    ("IO_THREADS_DO_READS", "io-threads-do-reads"),
+    ("PORT_NUMBER", "port"),
+    ("REPLICA_IP", "replica-announce-ip"),
+    ("REPLICA_PORT", "replica-announce-port"),
+];
+/// The same for a server with TLS.
+const TLS_OPTIONS: [(&str, &str); 6] = [
+    ("TLS_CERT_FILE", "tls-cert-file"),
+    ("TLS_KEY_FILE", "tls-key-file"),
+    ("TLS_KEY_FILE_PASS", "tls-key-file-pass"),
+    ("TLS_CA_FILE", "tls-ca-cert-file"),
+    ("TLS_CA_DIR", "tls-ca-cert-dir"),
+    ("TLS_DH_PARAMS_FILE", "tls-dh-params-file"),
+];
+
+/// The arguments so far, and where they come from.
+struct Translation<'e> {
+    environment: &'e Environment,
+    /// The container's root folder, which only tests replace.
+    root: &'e Path,
+    words: Vec<String>,
+}
+
+/// A variable that is set.
+struct Variable<'e> {
+    name: String,
+    value: &'e str,
+}
+
+/// The arguments that come before the container's own, which are `given`.
+///
+/// # Errors
+/// The variables are incomplete or ask for something that Larder lacks, or a file cannot be used.
+pub fn arguments(
+    environment: &Environment,
+    root: &Path,
+    given: &[String],
+) -> Result<Vec<String>, String> {
+    let mut translation = Translation { environment, root, words: Vec::new() };
+    let is_given = |option| given.iter().any(|word| word.split(' ').next() == Some(option));
+    // The chart mounts its files at the same place, and includes copies of them itself.
+    let has_files = is_given("--include") || given.first().is_some_and(|it| !it.starts_with('-'));
+    let whole_file = translation.mounted(&["mounted-etc/redis.conf", "mounted-etc/valkey.conf"]);
+    let whole_file =
+        whole_file.or_else(|| translation.mounted(&["etc/redis.conf", "etc/valkey.conf"]));
+    let overrides = match translation.find(&["OVERRIDES_FILE"])? {
+        Some(file) => Some(PathBuf::from(file.value)),
+        None => translation.mounted(&["mounted-etc/overrides.conf"]).filter(|_| !has_files),
+    };
+    let names_folder = is_given("--dir") || translation.find(&["DATA_DIR"])?.is_some();
+    if let Some(volume) = translation.volume() {
+        translation.refuse_cluster()?;
+        if !names_folder {
+            translation.use_volume(&volume)?;
+        }
+        if whole_file.is_none() && !has_files {
+            translation.add("appendonly", &["yes"]);
+        }
+    }
+    if let Some(file) = whole_file.as_ref().filter(|_| !has_files) {
+        translation.add("include", &[&file.to_string_lossy()]);
+        // Bitnami's scripts keep the server in the foreground, whatever the file says.
+        translation.add("daemonize", &["no"]);
+    }
+    translation.add_options(&OPTIONS)?;
+    translation.add_persistence()?;
+    translation.add_access(given.is_empty() && whole_file.is_none() && overrides.is_none())?;
+    translation.add_replication(is_given("--replicaof"))?;
+    translation.add_tls()?;
+    if let Some(file) = overrides.filter(|_| whole_file.is_none()) {
+        translation.add("include", &[&file.to_string_lossy()]);
+    }
+    Ok(translation.words)
+}
+
+impl<'e> Translation<'e> {
+    fn add(&mut self, option: &str, values: &[&str]) {
+        self.words.push(format!("--{option}"));
+        self.words.extend(values.iter().map(|&value| value.to_owned()));
+    }
+
+    /// The variable with one of these names after its prefix.
+    fn find(&self, names: &[&str]) -> Result<Option<Variable<'e>>, String> {
+        let all = PREFIXES
+            .iter()
+            .rev()
+            .flat_map(|it| names.iter().map(move |name| format!("{it}{name}")));
+        for name in all {
+            if let Some(value) = self.environment.value(&name)? {
+                return Ok(Some(Variable { name, value }));
+            }
+        }
+        Ok(None)
+    }
+
+    fn switch(&self, name: &str) -> Result<Option<bool>, String> {
+        Ok(self.find(&[name])?.and_then(|variable| self.environment.switch(&variable.name)))
+    }
+
+    /// A variable such as `PASSWORD`, or the contents of the file that `PASSWORD_FILE` names.
+    fn password(&self, names: &[&str]) -> Result<Option<String>, String> {
+        for name in names {
+            if let Some(Variable { name, value: path }) = self.find(&[&format!("{name}_FILE")])? {
+                let password = password_file::read(Path::new(path))?.filter(|it| !it.is_empty());
+                let missing = || format!("{name} names {path}, which is missing or empty.");
+                return password.ok_or_else(missing).map(Some);
+            }
+        }
+        Ok(match self.find(names)? {
+            // Laravel's .env says so for "no password", and Compose files pass that file to all services.
+            Some(Variable { name, value: "null" }) => {
+                complain(&format!("{name} is \"null\", which stands for no password."));
+                None
+            }
+            variable => variable.map(|it| it.value.to_owned()),
+        })
+    }
+
+    fn add_options(&mut self, table: &[(&str, &str)]) -> Result<(), String> {
+        for (name, option) in table {
+            if let Some(variable) = self.find(&[name])? {
+                self.add(option, &[variable.value]);
+            }
+        }
+        Ok(())
+    }
+
+    /// The first of these files that exists in the folder of either server.
+    fn mounted(&self, files: &[&str]) -> Option<PathBuf> {
+        let folders = PRODUCTS.map(|product| self.root.join("opt/bitnami").join(product));
+        let mut paths = folders.iter().flat_map(|it| files.iter().map(move |file| it.join(file)));
+        paths.find(|path| path.is_file())
+    }
+
+    /// The data folder that has files, or else the one that lies on a volume.
+    fn volume(&self) -> Option<PathBuf> {
+        let folders = PRODUCTS.map(|product| Path::new("/bitnami").join(product).join("data"));
+        let inside = |folder: &PathBuf| self.root.join(folder.strip_prefix("/").unwrap_or(folder));
+        let mounts = fs::read_to_string(self.root.join("proc/self/mountinfo")).unwrap_or_default();
+        let places = || mounts.lines().filter_map(|line| line.split(' ').nth(4));
+        let is_mounted =
+            |folder: &&PathBuf| places().any(|place| place != "/" && folder.starts_with(place));
+        let filled = folders.iter().find(|folder| has_data(&inside(folder)));
+        filled.or_else(|| folders.iter().find(is_mounted)).map(inside)
+    }
+
+    fn use_volume(&mut self, volume: &Path) -> Result<(), String> {
+        let name = volume.to_string_lossy();
+        if has_data(&self.root.join("data")) {
+            return Err(format!(
+                "/data has data, and Bitnami's folder {name} is in use too. Choose one of them with REDIS_DATA_DIR."
+            ));
+        }
+        fs::create_dir_all(volume).map_err(|error| format!("Can't create {name}: {error}"))?;
+        self.add("dir", &[&name]);
+        Ok(())
+    }
+
+    /// Applications have variables of this name too, so it counts only beside Bitnami's volume.
+    fn refuse_cluster(&self) -> Result<(), String> {
+        self.find(&["NODES"])?.map_or(Ok(()), |Variable { name, .. }| {
+            Err(format!(
+                "The variable {name} is not supported, so remove it. Pass --cluster-enabled yes, and form a new cluster with \
+                 redis-cli --cluster create."
+            ))
+        })
+    }
+
+    fn add_persistence(&mut self) -> Result<(), String> {
+        if let Some(is_on) = self.switch("AOF_ENABLED")? {
+            self.add("appendonly", &[if is_on { "yes" } else { "no" }]);
+        }
+        if self.switch("RDB_POLICY_DISABLED")? == Some(true) {
+            self.add("save", &[""]);
+        } else if let Some(policy) = self.find(&["RDB_POLICY"])? {
+            // Compose's list form keeps the quotes of `NAME="900#1 300#10"`.
+            let numbers = policy.value.split([' ', '#', '"']).filter(|it| !it.is_empty());
+            self.add("save", &numbers.collect::<Vec<_>>());
+        }
+        Ok(())
+    }
+
+    /// `is_alone` says that no argument or file could set a password.
+    fn add_access(&mut self, is_alone: bool) -> Result<(), String> {
+        let has_users = self.find(&["ACLFILE"])?.is_some();
+        match self.password(&["PASSWORD"])? {
+            Some(password) => self.add("requirepass", &[&password]),
+            None if is_alone
+                && !has_users
+                && self.environment.switch("ALLOW_EMPTY_PASSWORD") == Some(false) =>
+            {
+                return Err(
+                    "ALLOW_EMPTY_PASSWORD demands a password. Set REDIS_PASSWORD.".to_owned()
+                );
+            }
+            None => {}
+        }
+        if self.switch("ALLOW_REMOTE_CONNECTIONS")? == Some(false) {
+            self.add("bind", &["127.0.0.1", "-::1"]);
+        }
+        let disabled = self.find(&["DISABLE_COMMANDS"])?.map_or("", |it| it.value);
+        for command in disabled.split([',', ' ', '"']).filter(|it| !it.is_empty()) {
+            self.add("rename-command", &[command, ""]);
+        }
+        Ok(())
+    }
+
+    fn add_replication(&mut self, names_primary: bool) -> Result<(), String> {
+        if let Some(password) = self.password(&["MASTER_PASSWORD", "PRIMARY_PASSWORD"])? {
+            self.add("masterauth", &[&password]);
+        }
+        let Some(Variable { name, value }) = self.find(&["REPLICATION_MODE"])? else {
+            return Ok(());
+        };
+        match value.to_ascii_lowercase().as_str() {
+            "master" | "primary" | "no" | "false" | "0" => return Ok(()),
+            "slave" | "replica" if names_primary => return Ok(()),
+            "slave" | "replica" => {}
+            _ => return Err(format!("{name} must be master, primary, slave or replica.")),
+        }
+        if let Some(Variable { name, .. }) = self.find(&["SENTINEL_HOST"])? {
+            return Err(format!(
+                "The variable {name} is not supported, so remove it. Name the primary with REDIS_MASTER_HOST, or use a cluster \
+                 of Larder, which fails over by itself."
+            ));
+        }
+        let host = self.find(&["MASTER_HOST", "PRIMARY_HOST"])?;
+        let host =
+            host.ok_or_else(|| format!("{name} asks for a replica. Set REDIS_MASTER_HOST."))?;
+        let port = self.find(&["MASTER_PORT_NUMBER", "PRIMARY_PORT_NUMBER"])?;
+        self.add("replicaof", &[host.value, port.map_or(DEFAULT_PORT, |it| it.value)]);
+        Ok(())
+    }
+
+    fn add_tls(&mut self) -> Result<(), String> {
+        if self.switch("TLS_ENABLED")? != Some(true) {
+            return Ok(());
+        }
+        let port = self.find(&["TLS_PORT_NUMBER", "TLS_PORT"])?.map_or(DEFAULT_PORT, |it| it.value);
+        self.add("tls-port", &[port]);
+        // The plain port stays open if TLS has another number.
+        if self.find(&["PORT_NUMBER"])?.map_or(DEFAULT_PORT, |it| it.value) == port {
+            self.add("port", &["0"]);
+        }
+        if self.switch("TLS_AUTH_CLIENTS")? == Some(false) {
+            self.add("tls-auth-clients", &["no"]);
+        }
+        if self.find(&["REPLICATION_MODE"])?.is_some() {
+            self.add("tls-replication", &["yes"]);
+        }
+        self.add_options(&TLS_OPTIONS)
+    }
+}
+
+fn has_data(folder: &Path) -> bool {
+    let is_data = |name: &str| name.ends_with(".rdb") || name.starts_with("appendonly");
+    let mut entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.any(|entry| is_data(&entry.file_name().to_string_lossy()))
+}
+
+#[cfg(test)]
+mod tests;

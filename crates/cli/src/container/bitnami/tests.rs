@@ -1,0 +1,80 @@
+//! The arguments for each form of Bitnami's images. tests/containers runs those forms in the real image.
+
+use larder_server::config::RawConfig;
+use larder_testing::Folder;
+
+use super::*;
+
+/// The arguments as one line, which the server must accept. Commas separate the variables.
+fn line(root: &Folder, variables: &str, given: &str) -> Result<String, String> {
+    let pairs = variables.split(", ").filter_map(|it| it.split_once('='));
+    let environment = Environment::new(pairs.map(|(name, value)| (name.into(), value.into())));
+    let given: Vec<String> = given.split_whitespace().map(str::to_owned).collect();
+    let words = arguments(&environment, &root.0, &given)?;
+    RawConfig::from_arguments(&words).unwrap().parse().unwrap();
+    Ok(words.join(" ").replace(root.0.to_str().unwrap(), ""))
+}
+
+fn create(root: &Folder, file: &str, text: &str) {
+    fs::create_dir_all(root.0.join(file).parent().unwrap()).unwrap();
+    fs::write(root.0.join(file), text).unwrap();
+}
+
+#[test]
+fn variables_become_options() {
+    let root = Folder::new("bitnami-variables");
+    for (variables, expected) in [
+        ("REDIS_REPLICATION_MODE=master, REDIS_TLS_ENABLED=no, REDIS_PORT=tcp://a:1", ""),
+        ("REDIS_PASSWORD=null, REDIS_NODES=a", ""),
+        ("REDIS_PASSWORD=a, VALKEY_PASSWORD=b", "--requirepass b"),
+        ("REDIS_AOF_ENABLED=no, REDIS_RDB_POLICY=9#1 3#10", "--appendonly no --save 9 1 3 10"),
+        ("REDIS_RDB_POLICY=9#1, REDIS_RDB_POLICY_DISABLED=yes", "--save "),
+        ("REDIS_DISABLE_COMMANDS=KEYS,SORT", "--rename-command KEYS  --rename-command SORT "),
+        ("REDIS_ALLOW_REMOTE_CONNECTIONS=no", "--bind 127.0.0.1 -::1"),
+        (
+            "VALKEY_REPLICATION_MODE=replica, VALKEY_PRIMARY_HOST=a, VALKEY_PRIMARY_PASSWORD=b",
+            "--masterauth b --replicaof a 6379",
+        ),
+        (
+            "REDIS_TLS_ENABLED=yes, REDIS_TLS_CA_FILE=a",
+            "--tls-port 6379 --port 0 --tls-ca-cert-file a",
+        ),
+        ("REDIS_TLS_ENABLED=yes, REDIS_TLS_PORT_NUMBER=6380", "--tls-port 6380"),
+    ] {
+        assert_eq!(line(&root, variables, "").unwrap(), expected, "{variables}");
+    }
+    for (variables, cure) in [
+        ("REDIS_REPLICATION_MODE=slave", "Set REDIS_MASTER_HOST"),
+        ("REDIS_REPLICATION_MODE=leader", "must be master"),
+        ("REDIS_REPLICATION_MODE=slave, REDIS_SENTINEL_HOST=a", "use a cluster"),
+        ("ALLOW_EMPTY_PASSWORD=no", "Set REDIS_PASSWORD"),
+        ("REDIS_MASTER_PASSWORD_FILE=/missing", "missing or empty"),
+    ] {
+        assert!(line(&root, variables, "").unwrap_err().contains(cure), "{variables}");
+    }
+}
+
+#[test]
+fn the_volume_is_used_if_it_is_mounted_or_has_data() {
+    let root = Folder::new("bitnami-volume");
+    create(&root, "proc/self/mountinfo", "1 0 0:1 / / rw\n2 1 0:2 /a /bitnami rw\n");
+    assert_eq!(line(&root, "", "").unwrap(), "--dir /bitnami/redis/data --appendonly yes");
+    create(&root, "bitnami/valkey/data/dump.rdb", "");
+    assert_eq!(line(&root, "", "").unwrap(), "--dir /bitnami/valkey/data --appendonly yes");
+    assert!(line(&root, "REDIS_NODES=a", "").unwrap_err().contains("--cluster-enabled"));
+    create(&root, "data/dump.rdb", "");
+    assert!(line(&root, "", "").unwrap_err().contains("REDIS_DATA_DIR"));
+    assert_eq!(line(&root, "REDIS_DATA_DIR=/data", "").unwrap(), "--appendonly yes --dir /data");
+}
+
+#[test]
+fn mounted_files_are_read_unless_the_command_has_its_own() {
+    let root = Folder::new("bitnami-files");
+    for name in ["overrides.conf", "redis.conf"] {
+        let file = format!("opt/bitnami/redis/mounted-etc/{name}");
+        create(&root, &file, "hz 11\n");
+        let words = line(&root, "", "").unwrap();
+        assert_eq!(words.trim_end_matches(" --daemonize no"), format!("--include /{file}"));
+        assert_eq!(line(&root, "", "--include copy.conf").unwrap(), "");
+    }
+}
