@@ -1,5 +1,5 @@
 # The recommended shape on one machine: one shard on three nodes, behind HAProxy. docs/start/ci-and-compose.md explains how to use it.
-# It needs the image, and the variables LARDER_PASSWORD and LARDER_CLUSTER_SECRET.
+# It needs the variables LARDER_PASSWORD and LARDER_CLUSTER_SECRET, and builds the image if that is missing.
 name: larder-recommended
 
 x-environment: &environment
@@ -8,6 +8,8 @@ x-environment: &environment
 
 x-node: &node
   image: larder
+  # The name is local. In a public registry it could belong to anyone.
+  pull_policy: never
   command:
     - --cluster-enabled
     - "yes"
@@ -100,6 +102,9 @@ services:
   # Forms the cluster, and keeps it in this shape. It removes members that its command does not name.
   apply:
     image: larder
+    pull_policy: never
+    # For all services. Several builds of one name would collide.
+    build: ..
     restart: unless-stopped
     entrypoint: [/usr/bin/larder, cluster, apply, --shards, "1", --replicas, "2", --watch, --yes]
     command: ["larder-1:7000", "larder-2:7000", "larder-3:7000"]

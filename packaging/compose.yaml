@@ -1,5 +1,5 @@
 # A Larder cluster of three shards with one replica each, on one machine. architecture/behaviour/containers.md explains how to use it.
-# It needs the image, and the variables LARDER_PASSWORD and LARDER_CLUSTER_SECRET.
+# It needs the variables LARDER_PASSWORD and LARDER_CLUSTER_SECRET, and builds the image if that is missing.
 name: larder
 
 x-environment: &environment
@@ -8,6 +8,8 @@ x-environment: &environment
 
 x-node: &node
   image: larder
+  # The name is local. In a public registry it could belong to anyone.
+  pull_policy: never
   command:
     - --cluster-enabled
     - "yes"
@@ -87,6 +89,9 @@ services:
   # Forms the cluster, and keeps it in this shape. It removes members that its command does not name.
   apply:
     image: larder
+    pull_policy: never
+    # For all services. Several builds of one name would collide.
+    build: ..
     restart: unless-stopped
     entrypoint: [/usr/bin/larder, cluster, apply, --shards, "3", --replicas, "1", --watch, --yes]
     command: ["larder-1:6379", "larder-2:6379", "larder-3:6379", "larder-4:6379", "larder-5:6379", "larder-6:6379"]

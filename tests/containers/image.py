@@ -1,15 +1,20 @@
 """Builds both tags of the image, and runs them under podman in the forms that Compose files give the images of Redis and Valkey.
 
-Usage: image.py PACKAGES [CASE]...
+Usage: image.py PACKAGES [--saved FOLDER] [CASE]...
+
+With --saved, it tests the images that are saved in that folder, which must equal those of PACKAGES.
 
 The caller must be root, in namespaces of its own. Each container has an address on a bridge that leads nowhere else.
 """
 
+import hashlib
+import json
 import os
 import shutil
 import socket
 import subprocess
 import sys
+import tarfile
 import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -112,6 +117,9 @@ class Container:
         self.podman.must("start", self.name)
         assert self.ready(starts=2).ask("EXISTS kept") == ":1"
 
+    def awaits_key(self, *login: str, port: int = 6379) -> None:
+        until("the replica has the key", lambda: self.ask(*login, "EXISTS kept", port=port) == ":1")
+
     def needs_password(self) -> None:
         assert self.ask("PING").startswith("-NOAUTH"), self.log()
         assert self.ask(f"AUTH {PASSWORD}", "PING", source=STRANGER) == "+PONG"
@@ -166,6 +174,19 @@ def configuration_files(podman: Podman) -> None:
     assert Container(podman, COMPAT, ["/usr/local/etc/redis/strict.conf"], mount).ready().ask("PING").startswith("-DENIED")
 
 
+def volume_with_data(podman: Podman, owner: int, owner_of_files: int, *command: str) -> Path:
+    """The folder of a server that had the key `kept`, with files that only their owner can read."""
+    folder = podman.volume(999)
+    earlier = Container(podman, COMPAT, command, [f"--volume={folder}:/data"]).ready()
+    assert earlier.ask("SET kept 1") == "+OK"
+    podman.must("stop", "--time=60", earlier.name)
+    for path in folder.rglob("*"):
+        os.chown(path, owner_of_files, 0)
+        path.chmod(0o700 if path.is_dir() else 0o600)
+    os.chown(folder, owner, 0)
+    return folder
+
+
 def volumes(podman: Podman) -> None:
     outside = podman.volume(0)
     for command in [], AOF:
@@ -179,6 +200,10 @@ def volumes(podman: Podman) -> None:
     server = Container(podman, COMPAT, AOF, [f"--volume={folder}:/data"]).ready()
     assert server.users() == {1000} and folder.stat().st_uid == 1000
     server.keeps_data()
+    # A restored file still belongs to the user who copied it.
+    for owner in 0, 999, 1001:
+        folder = volume_with_data(podman, owner, 1234, "redis-server")
+        assert Container(podman, COMPAT, [], [f"--volume={folder}:/data"]).ready().ask("EXISTS kept") == ":1"
     folder = podman.volume(0)
     Container(podman, COMPAT, [], [f"--volume={folder}:/data", "--env=SKIP_FIX_PERMS=1"]).ready()
     assert folder.stat().st_uid == 0
@@ -193,6 +218,60 @@ def variables(podman: Podman) -> None:
         Container(podman, COMPAT, [], [f"--env={variable}", f"--volume={folder}:/secrets:ro"]).ready().needs_password()
     for variable in "SKIP_DROP_PRIVS=1", "REDIS_REPLICATION_MODE=slave", "REDIS_PASSWORD_FILE=/missing":
         assert variable.split("=")[0] in Container(podman, COMPAT, [], [f"--env={variable}"]).refusal()
+
+
+def bitnami_compose(podman: Podman) -> None:
+    login = f"AUTH {PASSWORD}"
+    folder = volume_with_data(podman, 1001, 1001, *AOF, "--save", "")
+    flags = [f"--env=REDIS_PASSWORD={PASSWORD}", "--env=REDIS_REPLICATION_MODE=master", "--env=REDIS_DISABLE_COMMANDS=FLUSHDB,FLUSHALL"]
+    primary = Container(podman, COMPAT, [], [*flags, f"--volume={folder}:/bitnami/redis/data"]).ready()
+    primary.needs_password()
+    assert primary.ask(login, "EXISTS kept") == ":1" and primary.users() == {1001}
+    assert "unknown command" in primary.ask(login, "FLUSHALL")
+    for prefix, mode, word in ("REDIS", "slave", "MASTER"), ("VALKEY", "replica", "PRIMARY"):
+        pairs = {"REPLICATION_MODE": mode, f"{word}_HOST": primary.address, f"{word}_PASSWORD": PASSWORD, "PORT_NUMBER": 7000}
+        command = [f"/opt/bitnami/scripts/{prefix.lower()}/run.sh", "--maxmemory", "64mb"]
+        replica = Container(podman, COMPAT, command, [f"--env={prefix}_{name}={value}" for name, value in pairs.items()]).ready()
+        replica.awaits_key(port=7000)
+    # The data must outlive the container, also on a new volume, at each place that Bitnami's manual has named, and as its user.
+    for volume, user in (f"{podman.volume(0)}:/bitnami", "0"), ("first:/bitnami/redis/data", "1001"), ("second:/bitnami/valkey", "0"):
+        for request, reply in ("INCR starts", ":1"), ("INCR starts", ":2"):
+            server = Container(podman, COMPAT, [], [f"--volume={volume}", f"--user={user}", "--env=ALLOW_EMPTY_PASSWORD=yes"]).ready()
+            assert server.ask(request) == reply, volume
+            podman.must("rm", "--force", "--volumes", "--time=0", server.name)
+    files = podman.volume(0)
+    (files / "overrides.conf").write_text("maxmemory 64mb\n")
+    server = Container(podman, COMPAT, ["/run.sh"], [f"--volume={files}:/opt/bitnami/redis/mounted-etc:ro", "--env=REDIS_PASSWORD=null"]).ready()
+    assert server.run("/opt/bitnami/redis/bin/redis-cli", "config", "get", "maxmemory") == (0, f"maxmemory\n{64 << 20}")
+
+
+def bitnami_chart(podman: Podman) -> None:
+    """A pod as that chart declares it: bash starts the server with all options, and the variables repeat some of them."""
+    files = podman.volume(0)
+    (files / "redis.conf").write_text('dir /data\nappendonly yes\nrename-command FLUSHALL ""\n')
+    (files / "password").write_text(PASSWORD)
+    mounted = "/opt/bitnami/redis/mounted-etc"
+    script = f'secret=$(<"$REDIS_PASSWORD_FILE"); words=(--requirepass "$secret" --masterauth "$secret" --include {mounted}/redis.conf)'
+    script += '; [[ $REDIS_REPLICATION_MODE = master ]] || words+=(--replicaof "$REDIS_MASTER_HOST" 6379); exec redis-server "${words[@]}"'
+    pod = ["--entrypoint=/bin/bash", "--user=1001:1001", *HARDENED, f"--volume={files}:{mounted}:ro"]
+    pod += [f"--env=REDIS_PASSWORD_FILE={mounted}/password", "--env=ALLOW_EMPTY_PASSWORD=no", "--env=REDIS_TLS_ENABLED=no"]
+    own = [f"--volume={volume_with_data(podman, 1001, 1001, *AOF)}:/data", "--env=REDIS_REPLICATION_MODE=master"]
+    primary = Container(podman, COMPAT, ["-ec", script], pod + own).ready()
+    own = [f"--volume={podman.volume(1001)}:/data", "--env=REDIS_REPLICATION_MODE=replica", f"--env=REDIS_MASTER_HOST={primary.address}"]
+    replica = Container(podman, COMPAT, ["-ec", script], pod + own).ready()
+    replica.awaits_key(f"AUTH {PASSWORD}")
+    probe = 'REDISCLI_AUTH=$(<"$REDIS_PASSWORD_FILE") timeout -s 15 30 redis-cli -h localhost ping | awk "{print \\$1}"'
+    assert replica.run("/bin/bash", "-ec", probe) == (0, "PONG")
+
+
+def cluster_tools(podman: Podman) -> None:
+    command = ["redis-server", "--cluster-enabled", "yes", "--requirepass", PASSWORD, "--masterauth", PASSWORD]
+    nodes = [Container(podman, COMPAT, command, [f"--env=REDISCLI_AUTH={PASSWORD}"]).ready() for _ in range(6)]
+    addresses = " ".join(f"{node.address}:6379" for node in nodes)
+    status, text = nodes[0].run("sh", "-c", f"echo yes | redis-cli --cluster create {addresses} --cluster-replicas 1")
+    assert status == 0 and "6 nodes, 3 shards" in text, text
+    assert nodes[0].run("redis-cli", "-c", "set", "key", "1") == (0, "OK")
+    assert "sound" in nodes[0].run("sh", "-c", "redis-cli --rdb /tmp/copy.rdb && redis-check-rdb /tmp/copy.rdb")[1]
 
 
 def other_users(podman: Podman) -> None:
@@ -210,6 +289,13 @@ def released(podman: Podman) -> None:
     assert all(server.ask("PING", source=source).startswith("-DENIED") for source in (NEIGHBOUR, STRANGER))
     assert server.run("redis-cli", "ping") == server.run("valkey-cli", "ping") == server.run("larder", "cli", "ping") == (0, "PONG")
     assert server.run("sh", "-c", "true")[0] != 0
+    folder = volume_with_data(podman, 999, 999, *AOF)
+    (folder / "appendonlydir").rename(folder / "appendonlydir.diverged")
+    server = Container(podman, RELEASED, [], [f"--volume={folder}:/data"]).ready()
+    assert server.run("larder", "discard-aof", "appendonlydir.diverged", "--yes")[0] == 0 and not list(folder.glob("*.diverged"))
+    for image in RELEASED, COMPAT:
+        version = podman.must("inspect", '--format={{index .Labels "org.opencontainers.image.version"}}', image)
+        assert f"(Larder {version})" in server.run("redis-cli", "--version")[1]
     # Without any CA, the error would come before the attempt to connect.
     for image in RELEASED, COMPAT:
         assert "connection refused" in Container(podman, image, ["redis-cli", "--tls", "ping"]).refusal()
@@ -230,12 +316,39 @@ CASES: list[Callable[[Podman], None]] = [
     configuration_files,
     volumes,
     variables,
+    bitnami_compose,
+    bitnami_chart,
+    cluster_tools,
     other_users,
     released,
 ]
 
 
+def describe(podman: Podman, image: str) -> dict[str, object]:
+    """The configuration and the files of an image. The contents of some files depend on the compiler, or on Debian's updates."""
+    varying = ("usr/bin/", "etc/ssl/", "usr/share/doc/bash-static/", "usr/share/doc/busybox-static/", "usr/share/doc/ca-certificates/")
+    found: dict[str, object] = dict(json.loads(podman.must("inspect", image))[0]["Config"])
+    podman.must("export", "--output", podman.folder / "files.tar", podman.must("create", "--network=none", image))
+    with tarfile.open(podman.folder / "files.tar") as files:
+        for file in files:
+            reader = files.extractfile(file) if file.isfile() and not file.name.startswith(varying) else None
+            found[file.name] = (file.type, oct(file.mode), file.uid, file.gid, file.linkname, reader and hashlib.sha256(reader.read()).hexdigest())
+    return found
+
+
+def replace_image(podman: Podman, tag: str, saved: Path) -> None:
+    expected = describe(podman, tag)
+    podman.must("tag", podman.must("load", "--quiet", "--input", saved).split()[-1], tag)
+    found = describe(podman, tag)
+    differences = {name: (expected.get(name), found.get(name)) for name in expected | found if expected.get(name) != found.get(name)}
+    assert not differences, differences
+    print(f"{tag}: equal in {len(found)} files and settings")
+
+
 def main(packages: str, *names: str) -> None:
+    saved = None
+    if names[:1] == ("--saved",):
+        saved, names = Path(names[1]), names[2:]
     assert set(names) <= {case.__name__ for case in CASES}, f"the cases are: {' '.join(case.__name__ for case in CASES)}"
     folder = Path(tempfile.mkdtemp(prefix="larder-image-"))
     # Unmounting it also takes the runtime's own mounts away.
@@ -244,6 +357,8 @@ def main(packages: str, *names: str) -> None:
         podman = Podman(folder)
         for tag, name in (RELEASED, "image"), (COMPAT, "image-compat"):
             podman.must("build", "--tag", tag, "--file", Path(packages, name, "Containerfile"), Path(packages, name))
+            if saved:
+                replace_image(podman, tag, saved / f"{name}.tar")
         for case in CASES:
             if not names or case.__name__ in names:
                 case(podman)

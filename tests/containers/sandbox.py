@@ -52,8 +52,8 @@ class Sandbox:
         self.image_mounts = {}
         self.last_address = 1
         self.hosts_lock = threading.Lock()
-        containerfile = (PACKAGING / "Containerfile").read_text()
-        self.entrypoint = json.loads(re.search(r"^ENTRYPOINT (.*)", containerfile, re.MULTILINE)[1])
+        # The last stage is the tag for production.
+        self.entrypoint = json.loads(re.findall(r"(?m)^ENTRYPOINT (.*)", (PACKAGING.parent / "Dockerfile").read_text())[-1])
         for name in ["usr/bin", "usr/lib", "usr/lib64", "proc", "sys", "dev", "data", "etc/larder"]:
             (self.root / name).mkdir(parents=True)
         for name in ["lib", "lib64"]:

@@ -57,6 +57,9 @@ pub const VECTORS: Environment =
 /// A YAML parser and redis-py.
 pub const MANIFESTS: Environment =
     Environment { folder: "clients/manifests", requirements: "tests/containers/requirements.txt" };
+/// What builds the Python library.
+pub const RELEASE: Environment =
+    Environment { folder: "tools/python-build", requirements: "packaging/requirements.txt" };
 /// ruff and mypy.
 pub const LINTS: Environment =
     Environment { folder: "lints", requirements: "tests/lints/requirements.txt" };
@@ -69,7 +72,8 @@ pub fn root() -> PathBuf {
 
 /// The `PATH` with the fetched tools in front.
 pub fn path() -> OsString {
-    let tools = ["nodejs", "cargo-deny", "mdbook"].map(|name| tool_folder(name).join("bin"));
+    let tools = ["nodejs", "cargo-deny", "mdbook", "helm", "actionlint"]
+        .map(|name| tool_folder(name).join("bin"));
     let inherited = std::env::var_os("PATH").unwrap_or_default();
     let all = tools.into_iter().chain(std::env::split_paths(&inherited));
     std::env::join_paths(all).unwrap_or(inherited)

@@ -16,7 +16,7 @@ pub fn run() -> Result<()> {
     for line in [
         "ruff check --quiet --no-cache clients examples tests",
         // The examples' packages are installed elsewhere.
-        "mypy --cache-dir target/lints/mypy --ignore-missing-imports examples/cities examples/semantic-cache tests/memory tests/search tests/containers/chart.py tests/containers/image.py tests/containers/systemd.py",
+        "mypy --cache-dir target/lints/mypy --ignore-missing-imports examples/cities examples/semantic-cache tests/memory tests/search tests/containers/chart.py tests/containers/image.py tests/containers/published.py tests/containers/systemd.py",
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports tests/manual",
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports --strict --allow-subclassing-any clients/python",
     ] {
@@ -29,4 +29,9 @@ pub fn run() -> Result<()> {
     let tsc = || Command::new(node.join("node_modules/.bin/tsc"));
     foreign::run(tsc().current_dir(root()).args(["--project", PAGE]))?;
     foreign::run(tsc().current_dir(root()).args(["--project", "clients/node"]))
+}
+
+/// Checks GitHub's workflows. Only `cargo xtask long` does, because the linter must be fetched.
+pub fn workflows() -> Result<()> {
+    foreign::run(Command::new("actionlint").current_dir(root()))
 }

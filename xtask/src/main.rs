@@ -33,7 +33,9 @@ cargo xtask setup                                     fetches the peers, clients
 cargo xtask tidy                                      heads, lengths, unsafe, crate edges, circles
 cargo xtask lint-scripts                              ruff, mypy and eslint
 cargo xtask site                                      the manual as a site with search, in target/site; checks its links
-cargo xtask package [--target TRIPLE | --program PATH]  Debian packages, an archive and the files of the container images, in target/package
+cargo xtask package [--target ARCH | --program PATH]  Debian packages, an archive and the files of the container images, in target/package
+cargo xtask images [--target ARCH | --program PATH]   only the files of the images; the Dockerfile runs this
+cargo xtask release [OPTIONS]                         every file of a release, in target/publish; `release --help` lists the options
 cargo xtask targets [TARGET ...]                      does it compile for 64-bit Arm Linux and macOS?
 ";
 
@@ -64,6 +66,8 @@ fn main() -> Result<()> {
         "tidy" => tidy::run(),
         "lint-scripts" => lint_scripts::run(),
         "package" => package::run(args),
+        "images" => package::run_images(args),
+        "release" => package::release::run(args),
         "targets" => targets::run(args),
 
         task => bail!("unknown task {task}\n{USAGE}"),

@@ -5,6 +5,8 @@
 mod debian;
 mod images;
 mod licences;
+pub mod release;
+mod shells;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -12,12 +14,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 
 use crate::foreign::{root, run as run_program};
 use crate::site;
 use licences::third_party;
+use shells::Origin;
 
+const FOLDER: &str = "target/package";
 const THIRD_PARTY: &str = "THIRD-PARTY-LICENSES";
 /// Names a program that `long` packages in place of building one.
 const PROGRAM_VARIABLE: &str = "LARDER_PACKAGED";
@@ -60,38 +64,71 @@ struct Program {
     version: String,
 }
 
-/// Builds all: for this machine, for `--target TRIPLE`, or with `--program PATH`, which is there.
+/// Builds all: for this machine, for `--target TARGET`, or with `--program PATH`, which is there.
 pub fn run(args: &[String]) -> Result<()> {
     // First, because a fault in the manual shows within a second and the program takes minutes to build.
     site::run()?;
-    let path = match args {
-        [] => build(&format!("{}-unknown-linux-gnu", std::env::consts::ARCH))?,
-        [flag, target] if flag == "--target" => build(target)?,
-        [flag, path] if flag == "--program" => PathBuf::from(path),
-        _ => bail!("cargo xtask package [--target TRIPLE | --program PATH]"),
-    };
-    let program = Program::find(&path)?;
-    let target = root().join("target/package");
-    if target.exists() {
-        fs::remove_dir_all(&target)?;
-    }
-    fs::create_dir_all(&target)?;
-    let [service, tools] = debian::build(&program, &target)?;
-    let files = [service, tools, archive(&program, &target)?];
-    let sums = Command::new("sha256sum").current_dir(&target).args(&files).output()?;
-    if !sums.status.success() {
-        bail!("sha256sum: {}", String::from_utf8_lossy(&sums.stderr));
-    }
-    fs::write(target.join("SHA256SUMS"), &sums.stdout)?;
-    for file in files {
-        let size = fs::metadata(target.join(&file))?.len();
-        println!("{}  {:.1} MB", target.join(&file).display(), size as f64 / 1e6);
-    }
-    if libc_needed(&fs::read(&program.path)?).is_some() {
+    let (program, target) = (Program::choose(args)?, root().join(FOLDER));
+    empty_folder(&target)?;
+    let files = packages(&program, &target)?;
+    write_checksums(&target, &files)?;
+    print_sizes(&target, &files)?;
+    if !program.is_static()? {
         println!("no container image: the program is not linked statically");
         return Ok(());
     }
-    images::stage(&program, &target)
+    images::stage_production(&program, &target)?;
+    if let Err(reason) = images::stage_compat(&program, Origin::Nearest, &target) {
+        println!("no image with the tag compat: {reason:#}");
+    }
+    Ok(())
+}
+
+/// `cargo xtask images`: only the folders of the images, which need no mdBook. The Dockerfile runs this.
+pub fn run_images(args: &[String]) -> Result<()> {
+    let (program, target) = (Program::choose(args)?, root().join(FOLDER));
+    ensure!(program.is_static()?, "an image needs a program that is linked statically");
+    empty_folder(&target)?;
+    images::stage_production(&program, &target)?;
+    images::stage_compat(&program, Origin::Nearest, &target)
+}
+
+/// Builds the Debian packages and the archive in `target`, and returns the names of their files.
+fn packages(program: &Program, target: &Path) -> Result<Vec<String>> {
+    let [service, tools] = debian::build(program, target)?;
+    Ok(vec![service, tools, archive(program, target)?])
+}
+
+/// The lines of `sha256sum` for these files of a folder.
+fn checksums(folder: &Path, files: &[String]) -> Result<String> {
+    output(Command::new("sha256sum").current_dir(folder).args(files))
+}
+
+fn write_checksums(folder: &Path, files: &[String]) -> Result<()> {
+    Ok(fs::write(folder.join("SHA256SUMS"), checksums(folder, files)?)?)
+}
+
+fn print_sizes(folder: &Path, files: &[String]) -> Result<()> {
+    for path in files.iter().map(|file| folder.join(file)) {
+        println!("{}  {:.1} MB", path.display(), fs::metadata(&path)?.len() as f64 / 1e6);
+    }
+    Ok(())
+}
+
+fn empty_folder(folder: &Path) -> Result<()> {
+    if folder.exists() {
+        fs::remove_dir_all(folder)?;
+    }
+    Ok(fs::create_dir_all(folder)?)
+}
+
+/// What a command prints if it succeeds.
+fn output(command: &mut Command) -> Result<String> {
+    let output = command.output().with_context(|| format!("{command:?}"))?;
+    if !output.status.success() {
+        bail!("{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Builds all for the steps of `long`, once in a run.
@@ -103,15 +140,24 @@ pub fn for_checks() -> Result<()> {
 }
 
 /// Linked statically, so that it runs on any Linux: else it would want a glibc as new as the one of the machine that built it.
+/// `target` is a triple, or an architecture by the name that Debian and Docker use.
 fn build(target: &str) -> Result<PathBuf> {
+    let target = &triple(target);
+    require_tools(target)?;
     let folder = root().join("target/static");
     let flags = std::env::var("RUSTFLAGS").unwrap_or_default();
     let mut cargo = Command::new("cargo");
-    cargo.current_dir(root()).args(["build", "--profile", "dist", "--package", "larder-cli"]);
+    cargo.current_dir(root()).args([
+        "build",
+        "--locked",
+        "--profile",
+        "dist",
+        "--package",
+        "larder-cli",
+    ]);
     cargo.args(["--target", target, "--target-dir"]).arg(&folder);
     let machine = target.split('-').next().unwrap_or(target);
     if machine != std::env::consts::ARCH {
-        require_cross_tools(machine)?;
         // Cargo would link with this machine's `cc`, and fail at the end of the build.
         let variable = format!("CARGO_TARGET_{}_LINKER", target.to_uppercase().replace('-', "_"));
         if std::env::var_os(&variable).is_none() {
@@ -126,8 +172,21 @@ fn build(target: &str) -> Result<PathBuf> {
     Ok(folder.join(target).join("dist/larder"))
 }
 
+fn triple(target: &str) -> String {
+    let known = MACHINES.iter().find(|machine| machine.debian == target);
+    known.map_or(target.to_owned(), |machine| format!("{}-unknown-linux-gnu", machine.name))
+}
+
 /// Fails before the long build if a tool is missing that links, strips or runs programs of another machine.
-fn require_cross_tools(machine: &str) -> Result<()> {
+fn require_tools(triple: &str) -> Result<()> {
+    let machine = triple.split('-').next().unwrap_or(triple);
+    ensure!(
+        MACHINES.iter().any(|known| known.name == machine),
+        "Larder is not packaged for {triple}. Choose amd64 or arm64."
+    );
+    if machine == std::env::consts::ARCH {
+        return Ok(());
+    }
     let tools = [
         format!("{machine}-linux-gnu-gcc"),
         format!("{machine}-linux-gnu-strip"),
@@ -137,7 +196,7 @@ fn require_cross_tools(machine: &str) -> Result<()> {
     missing.retain(|tool| Command::new(tool).arg("--version").output().is_err());
     if !missing.is_empty() {
         bail!(
-            "Not found in PATH: {}. On Debian, install crossbuild-essential for that architecture, and qemu-user-static.",
+            "Not found in PATH: {}. On Debian or Ubuntu, `packaging/install-build-tools.sh amd64 arm64` installs them.",
             missing.join(", ")
         );
     }
@@ -145,6 +204,16 @@ fn require_cross_tools(machine: &str) -> Result<()> {
 }
 
 impl Program {
+    /// The program that the arguments name, which is built unless they give its path.
+    fn choose(args: &[String]) -> Result<Program> {
+        Program::find(&match args {
+            [] => build(&format!("{}-unknown-linux-gnu", std::env::consts::ARCH))?,
+            [flag, target] if flag == "--target" => build(target)?,
+            [flag, path] if flag == "--program" => PathBuf::from(path),
+            _ => bail!("the arguments are [--target amd64|arm64|TRIPLE | --program PATH]"),
+        })
+    }
+
     fn find(path: &Path) -> Result<Program> {
         let path = path.canonicalize().with_context(|| path.display().to_string())?;
         let number = fs::read(&path)?.get(18).copied();
@@ -155,6 +224,10 @@ impl Program {
         let version = text.split_once("Larder ").and_then(|(_, rest)| rest.split(')').next());
         program.version = version.with_context(|| format!("no version in {text}"))?.to_owned();
         Ok(program)
+    }
+
+    fn is_static(&self) -> Result<bool> {
+        Ok(libc_needed(&fs::read(&self.path)?).is_none())
     }
 
     fn is_foreign(&self) -> bool {
@@ -173,11 +246,7 @@ impl Program {
             command = Command::new(format!("qemu-{}-static", self.machine.name));
             command.arg(path);
         }
-        let output = command.args(args).output().with_context(|| format!("{command:?}"))?;
-        if !output.status.success() {
-            bail!("{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-        }
-        Ok(String::from_utf8(output.stdout)?)
+        output(command.args(args))
     }
 
     /// Copies it without debug information, but with the names of functions, which a report of a crash needs.
@@ -266,10 +335,15 @@ fn archive(program: &Program, target: &Path) -> Result<String> {
     put_monitoring(&staged)?;
     put_manual(&staged)?;
     put(&staged, THIRD_PARTY, third_party()?.as_bytes(), 0o644)?;
+    pack(target, &name, target)
+}
+
+/// Packs the folder `name` of `parent` into a file in `target`, and returns that file's name.
+fn pack(parent: &Path, name: &str, target: &Path) -> Result<String> {
     let file = format!("{name}.tar.gz");
     let mut tar = Command::new("tar");
-    tar.current_dir(target).args(["--owner=0", "--group=0", "--sort=name", "-czf", &file, &name]);
-    run_program(&mut tar)?;
+    tar.current_dir(parent).args(["--owner=0", "--group=0", "--sort=name", "-czf"]);
+    run_program(tar.arg(target.join(&file)).arg(name))?;
     Ok(file)
 }
 

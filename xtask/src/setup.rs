@@ -52,7 +52,11 @@ pub enum Need {
     Namespaces,
     /// Helm 3 and 4, etcd, and the control plane of Kubernetes.
     Kubernetes,
-    /// The container runtime, and the shell of the image.
+    /// Any Helm, to pack the chart.
+    Helm,
+    /// The linter of GitHub's workflows.
+    Actionlint,
+    /// The container runtime.
     Podman,
     /// The tools that build and boot Debian machines.
     Nspawn,
@@ -165,10 +169,9 @@ impl Need {
                     .and_then(|()| conda("kubernetes-helm=3.15.1", &tool_folder("helm3")))
                     .context("set LARDER_KUBERNETES to the folder of these programs")
             }
-            Need::Podman => require(&[
-                (&["podman", "--version"], "podman (Debian: podman, crun)"),
-                (&["busybox", "true"], "BusyBox (Debian: busybox-static)"),
-            ]),
+            Need::Helm => find_or_fetch(["helm", "version"], "kubernetes-helm=4.2.0"),
+            Need::Actionlint => find_or_fetch(["actionlint", "-version"], "actionlint"),
+            Need::Podman => require(&[(&["podman", "--version"], "podman (Debian: podman, crun)")]),
             Need::Nspawn => require(&[
                 (&["systemd-nspawn", "--version"], "systemd-nspawn (Debian: systemd-container)"),
                 (&["mmdebstrap", "--version"], "mmdebstrap (Debian: mmdebstrap)"),
@@ -233,6 +236,8 @@ impl fmt::Display for Need {
             Need::MemcachedClients => out.write_str("memcached's clients"),
             Need::Namespaces => out.write_str("network namespaces"),
             Need::Kubernetes => out.write_str("Helm and Kubernetes"),
+            Need::Helm => out.write_str("Helm"),
+            Need::Actionlint => out.write_str("actionlint"),
             Need::Podman => out.write_str("podman"),
             Need::Nspawn => out.write_str("systemd-nspawn"),
             Need::Strace => out.write_str("strace"),
@@ -271,6 +276,15 @@ fn provide_peer(peer: Peer) -> Result<()> {
     conda(&package, &peer.folder()).with_context(|| format!("set {variable} to its path"))?;
     ensure!(peer.find().is_some(), "the program in {} does not run", peer.folder().display());
     Ok(())
+}
+
+/// Fetches a package of conda-forge unless this command of it works.
+fn find_or_fetch(line: [&str; 2], package: &str) -> Result<()> {
+    let [name, _] = line;
+    if works(&line) {
+        return Ok(());
+    }
+    conda(package, &tool_folder(name)).with_context(|| format!("install {name}"))
 }
 
 fn provide_applications() -> Result<()> {

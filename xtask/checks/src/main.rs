@@ -88,6 +88,8 @@ enum Task {
     Partitions(check::partitions::Args),
     /// The conformance scripts send a replica the same commands as Redis does.
     Propagation(check::propagation::Args),
+    /// The files of a release in target/publish, outside the checkout; needs root.
+    Published,
     /// Larder and Redis read each other's RDB files and payloads.
     RdbMatrix(check::rdb_matrix::Args),
     /// Larder and Redis replicate each other through link cuts, promotions and restarts.
@@ -152,6 +154,7 @@ fn main() -> Result<()> {
         Task::Operate(args) => check::operate::run(&args),
         Task::Partitions(args) => check::partitions::run(&args),
         Task::Propagation(args) => check::propagation::run(&args),
+        Task::Published => check::packages::run_published(),
         Task::RdbMatrix(args) => check::rdb_matrix::run(&args),
         Task::Replication(args) => check::replication::run(&args),
         Task::Restarts(args) => check::restarts::run(&args),

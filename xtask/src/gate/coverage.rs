@@ -96,7 +96,7 @@ impl Coverage {
         let task = match line.split(' ').next().unwrap_or(line) {
             "outages" | "sweeps" => "applications".to_owned(),
             "helm" => "manifests".to_owned(),
-            "image" | "systemd" => "packages".to_owned(),
+            "image" | "published" | "systemd" => "packages".to_owned(),
             task => task.replace('-', "_"),
         };
         let modules = check_modules()?;

@@ -8,7 +8,7 @@ use super::tiers::{
 };
 use super::{Action, BUILD, Tier, paths};
 use crate::setup::Need::{self, CargoDeny, Node, PythonPackages};
-use crate::{foreign, fuzz, package, sanitizer};
+use crate::{foreign, fuzz, lint_scripts, package, sanitizer};
 
 const BUILD_CLIENT_FEATURES: Action = Cargo("test --package larder-client --all-features --no-run");
 
@@ -232,6 +232,27 @@ pub const LONG: Tier = Tier {
             &[Check("image")],
         ).covering(&[paths::CONTAINERS, paths::PACKAGES])
         .building(&[Call(package::for_checks)]),
+        step(
+            "dockerfile",
+            "a fresh clone builds the same images, and they pass",
+            &[Need::Namespaces, Need::Podman],
+            &[Check("image --dockerfile")],
+        ).covering(&[paths::CONTAINERS, paths::PACKAGES])
+        .building(&[Call(package::for_checks)])
+        .at(Compiling),
+        step(
+            "published",
+            "the files of a release work outside the checkout",
+            &[Need::Namespaces, Need::Podman, Need::Helm],
+            &[Check("published")],
+        ).covering(&[paths::CONTAINERS, paths::PACKAGES])
+        .building(&[Call(package::release::for_checks)]),
+        step(
+            "workflows",
+            "actionlint accepts the workflows",
+            &[Need::Actionlint],
+            &[Call(lint_scripts::workflows)],
+        ).covering(&[&[".github/"]]),
         step(
             "helm",
             "the chart on a real control plane",

@@ -3,9 +3,10 @@
 pub type Paths = &'static [&'static str];
 
 /// All crates, with the files that their tests and their documentation include.
-pub const WORKSPACE: Paths = &["crates/", "xtask/", "packaging/", "tests/commands.tsv", "docs/"];
+pub const WORKSPACE: Paths =
+    &["crates/", "xtask/", "packaging/", "Dockerfile", "tests/commands.tsv", "docs/"];
 /// The program with its tests, which read some pages and some of the packaged files.
-pub const PROGRAM_TESTS: Paths = &["crates/cli/", "packaging/", "docs/"];
+pub const PROGRAM_TESTS: Paths = &["crates/cli/", "packaging/", "Dockerfile", "docs/"];
 /// The tests of the program that read no page.
 pub const PROGRAM_CODE_TESTS: Paths = &["crates/cli/"];
 /// The Rust library, whose tests start the program.
@@ -23,7 +24,13 @@ pub const APPLICATIONS: Paths = &["tests/applications/"];
 pub const TOGETHER: Paths = &["tests/together-expected-failures.txt"];
 /// The sweep compares the forwarding port with the table in this page.
 pub const SWEEP: Paths = &["docs/reference/forwarding.md"];
-pub const CONTAINERS: Paths = &["tests/containers/", "packaging/"];
-pub const PACKAGES: Paths =
-    &["packaging/", "xtask/src/package.rs", "xtask/src/package/", "xtask/src/site.rs", "book.toml"];
+pub const CONTAINERS: Paths = &["tests/containers/", "packaging/", "Dockerfile", ".dockerignore"];
+pub const PACKAGES: Paths = &[
+    "packaging/",
+    "Dockerfile",
+    "xtask/src/package.rs",
+    "xtask/src/package/",
+    "xtask/src/site.rs",
+    "book.toml",
+];
 pub const MONITORING: Paths = &["tests/monitoring/", "packaging/monitoring/"];

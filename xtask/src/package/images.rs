@@ -1,14 +1,15 @@
-//! The folders from which the two tags of the container image are built. The CA certificates and BusyBox come from the packages of
-//! this machine; nothing is fetched.
+//! The folders from which the two tags of the container image are built. The Dockerfile defines the images, and each folder gets
+//! its stage of that file as a Containerfile. The CA certificates come from this machine's package.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
-use super::{Program, configure, libc_needed, licences, put};
+use super::shells::{BASH, BUSYBOX, Origin};
+use super::{Program, configure, licences, put};
 use crate::foreign::root;
 
 /// The names under which the program replaces another.
@@ -28,23 +29,27 @@ const CONFIG: &str = "etc/larder/larder.conf";
 const OPTIONS: [&str; 2] = ["dir /data", "bind * -::*"];
 /// The bundle in /etc/ssl would also hold the private CAs of this machine.
 const PUBLIC_CAS: &str = "/usr/share/ca-certificates/mozilla";
-/// Names a static BusyBox for the program's kind of machine.
-const BUSYBOX_VARIABLE: &str = "LARDER_BUSYBOX";
 /// Compose files name the users of the other images.
 const USERS: [&str; 3] = ["larder", "redis", "valkey"];
+/// Bitnami's images of these servers name their folders after them.
+const BITNAMI_PRODUCTS: [&str; 2] = ["redis", "valkey"];
 
-/// Fills `image` and `image-compat` below `target`.
-pub fn stage(program: &Program, target: &Path) -> Result<()> {
-    let staged = target.join("image");
+/// One of the two tags.
+pub struct Tag {
+    /// Its stage in the Dockerfile.
+    pub stage: &'static str,
+    /// Its folder below target/package.
+    pub folder: &'static str,
+}
+
+pub const PRODUCTION: Tag = Tag { stage: "production", folder: "image" };
+pub const COMPAT: Tag = Tag { stage: "compat", folder: "image-compat" };
+
+/// Fills the folder of the tag for production below `target`.
+pub fn stage_production(program: &Program, target: &Path) -> Result<()> {
+    let staged = target.join(PRODUCTION.folder);
     stage_common(program, &staged, &OPTIONS)?;
-    put_recipe(&staged, "packaging/Containerfile")?;
-    match find_busybox(program) {
-        Ok(busybox) => stage_compat(program, &busybox, &target.join("image-compat")),
-        Err(reason) => {
-            println!("no image with the tag compat: {reason:#}");
-            Ok(())
-        }
-    }
+    PRODUCTION.put_recipe(&staged)
 }
 
 fn stage_common(program: &Program, staged: &Path, options: &[&str]) -> Result<()> {
@@ -64,15 +69,26 @@ fn stage_common(program: &Program, staged: &Path, options: &[&str]) -> Result<()
         bundle.push('\n');
     }
     put(staged, "etc/ssl/certs/ca-certificates.crt", bundle.as_bytes(), 0o644)?;
-    put_copyright(staged, "ca-certificates")
+    put_copyright(staged, "ca-certificates", Path::new("/usr/share/doc/ca-certificates/copyright"))
 }
 
-fn stage_compat(program: &Program, busybox: &Path, staged: &Path) -> Result<()> {
+/// Fills the folder of the tag `compat` below `target`.
+pub fn stage_compat(program: &Program, origin: Origin, target: &Path) -> Result<()> {
+    let (busybox, bash) =
+        (BUSYBOX.find(program.machine, origin)?, BASH.find(program.machine, origin)?);
+    let staged = &target.join(COMPAT.folder);
     stage_common(program, staged, &[&OPTIONS[..], &["protected-mode private"]].concat())?;
-    put(staged, "usr/bin/busybox", &fs::read(busybox)?, 0o755)?;
-    put_copyright(staged, "busybox-static")?;
-    for name in program.printed_by(busybox, &["--list"])?.lines().filter(|name| *name != "busybox")
-    {
+    for (name, shell, found) in [("busybox", &BUSYBOX, &busybox), ("bash", &BASH, &bash)] {
+        put(staged, &format!("usr/bin/{name}"), &fs::read(&found.program)?, 0o755)?;
+        put_copyright(staged, shell.package, &found.copyright)?;
+    }
+    // Those files refer to the full texts at this place.
+    for name in ["usr/share/common-licenses/GPL-2", "usr/share/common-licenses/GPL-3"] {
+        let text = fs::read(Path::new("/").join(name)).with_context(|| format!("/{name}"))?;
+        put(staged, name, &text, 0o644)?;
+    }
+    let tools = program.printed_by(&busybox.program, &["--list"])?;
+    for name in tools.lines().filter(|name| !["busybox", "bash"].contains(name)) {
         symlink("busybox", staged.join("usr/bin").join(name))?;
     }
     symlink("usr/bin", staged.join("bin"))?;
@@ -86,38 +102,89 @@ fn stage_compat(program: &Program, busybox: &Path, staged: &Path) -> Result<()> 
     put(staged, "etc/passwd", format!("root:x:0:0::/:/bin/sh\n{users}").as_bytes(), 0o644)?;
     let groups = USERS.map(|name| format!("{name}:x:999:\n")).concat();
     put(staged, "etc/group", format!("root:x:0:\n{groups}").as_bytes(), 0o644)?;
-    // A new volume gets the mode of this folder, and the container may have any user.
     for name in ["data", "tmp"] {
-        fs::create_dir_all(staged.join(name))?;
-        fs::set_permissions(staged.join(name), fs::Permissions::from_mode(0o1777))?;
+        open_folder(&staged.join(name))?;
     }
-    put(staged, ".dockerignore", b"Containerfile\n.dockerignore\n", 0o644)?;
-    put_recipe(staged, "packaging/compat/Containerfile")
+    stage_bitnami(staged)?;
+    COMPAT.put_recipe(staged)
 }
 
-fn find_busybox(program: &Program) -> Result<PathBuf> {
-    let path = std::env::var_os(BUSYBOX_VARIABLE).map_or("/bin/busybox".into(), PathBuf::from);
-    let bytes = fs::read(&path).unwrap_or_default();
-    ensure!(
-        bytes.get(18) == Some(&program.machine.number) && libc_needed(&bytes).is_none(),
-        "{} is no static BusyBox for {}. Install it (Debian: busybox-static), or set {BUSYBOX_VARIABLE} to its path",
-        path.display(),
-        program.machine.name
-    );
-    Ok(path)
-}
-
-/// Copies the licence of one of this machine's packages.
-fn put_copyright(staged: &Path, package: &str) -> Result<()> {
-    let place = format!("usr/share/doc/{package}/copyright");
-    let text = fs::read(Path::new("/").join(&place)).with_context(|| {
-        format!("/{place}: the image needs the licence of the package {package}")
-    })?;
-    put(staged, &place, &text, 0o644).map(drop)
-}
-
-fn put_recipe(staged: &Path, source: &str) -> Result<()> {
-    let file = put(staged, "Containerfile", &fs::read(root().join(source))?, 0o644)?;
-    println!("{}", file.display());
+/// The paths that Compose files and charts for Bitnami's images name.
+fn stage_bitnami(staged: &Path) -> Result<()> {
+    let put_scripts = |folder: &Path| -> Result<()> {
+        fs::create_dir_all(folder)?;
+        for name in ["entrypoint.sh", "run.sh"] {
+            symlink("/usr/local/bin/docker-entrypoint.sh", folder.join(name))?;
+        }
+        Ok(())
+    };
+    put_scripts(staged)?;
+    for product in BITNAMI_PRODUCTS {
+        let home = staged.join("opt/bitnami").join(product);
+        put_scripts(&staged.join("opt/bitnami/scripts").join(product))?;
+        for name in ["etc", "logs", "tmp"] {
+            open_folder(&home.join(name))?;
+        }
+        symlink("/usr/local/bin", home.join("bin"))?;
+        open_folder(&staged.join("bitnami").join(product).join("data"))?;
+    }
     Ok(())
+}
+
+/// A new volume gets the mode of the image's folder, and the container may have any user.
+fn open_folder(path: &Path) -> Result<()> {
+    fs::create_dir_all(path)?;
+    Ok(fs::set_permissions(path, fs::Permissions::from_mode(0o1777))?)
+}
+
+/// Copies the licence of a Debian package.
+fn put_copyright(staged: &Path, package: &str, source: &Path) -> Result<()> {
+    let text = fs::read(source).with_context(|| {
+        format!("{}: the image needs the licence of the package {package}", source.display())
+    })?;
+    put(staged, &format!("usr/share/doc/{package}/copyright"), &text, 0o644).map(drop)
+}
+
+impl Tag {
+    fn put_recipe(&self, staged: &Path) -> Result<()> {
+        put(staged, ".dockerignore", b"Containerfile\n.dockerignore\n", 0o644)?;
+        let file = put(staged, "Containerfile", self.recipe()?.as_bytes(), 0o644)?;
+        println!("{}", file.display());
+        Ok(())
+    }
+
+    /// Its stage of the Dockerfile, which ends at a blank line, with its folder in place of the stage that compiles.
+    fn recipe(&self) -> Result<String> {
+        let text = fs::read_to_string(root().join("Dockerfile"))?;
+        let head = format!("FROM scratch AS {}\n", self.stage);
+        let (_, rest) =
+            text.split_once(&head).with_context(|| format!("Dockerfile lacks {head}"))?;
+        let stage = rest.split("\n\n").next().unwrap_or(rest).trim_end();
+        let stage = stage.replace(&format!("--from=build /images/{}/", self.folder), "./");
+        Ok(format!("# Generated from the Dockerfile of the repository.\nFROM scratch\n{stage}\n"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_recipe_is_a_whole_stage_with_this_version() {
+        for tag in [PRODUCTION, COMPAT] {
+            let recipe = tag.recipe().unwrap();
+            assert!(recipe.contains("\nENTRYPOINT ") && !recipe.contains("--from"), "{recipe}");
+            assert!(recipe.contains(concat!("version=\"", env!("CARGO_PKG_VERSION"), "\"")));
+        }
+    }
+
+    #[test]
+    fn the_dockerfile_has_the_pinned_compiler() {
+        let read = |name| fs::read_to_string(root().join(name)).unwrap();
+        let toolchain = read("rust-toolchain.toml");
+        let image = format!("rust:{}-", toolchain.split('"').nth(1).unwrap());
+        for name in ["Dockerfile", ".github/workflows/gate.yml"] {
+            assert!(read(name).contains(&image), "{name} lacks {image}");
+        }
+    }
 }

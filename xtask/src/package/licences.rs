@@ -48,7 +48,7 @@ pub fn third_party() -> Result<String> {
 }
 
 /// Each foreign crate as `name-version`, with its licence expression.
-fn linked_crates() -> Result<BTreeSet<(String, String)>> {
+pub fn linked_crates() -> Result<BTreeSet<(String, String)>> {
     let tree = "tree --package larder-cli --edges normal,no-proc-macro --prefix none --no-dedupe";
     let mut cargo = Command::new("cargo");
     let output =

@@ -130,8 +130,9 @@ fn the_options_and_commands_of_other_servers_are_known() {
 
 /// The entry point of the container image, with a file in the folder as its configuration.
 fn entry_point(folder: &Folder) -> Vec<String> {
-    let file = include_str!("../../../../packaging/Containerfile");
-    let line = file.lines().find_map(|line| line.strip_prefix("ENTRYPOINT ")).unwrap();
+    let file = include_str!("../../../../Dockerfile");
+    // The last stage is the tag for production.
+    let line = file.lines().rev().find_map(|line| line.strip_prefix("ENTRYPOINT ")).unwrap();
     let base = folder.file("larder.conf", &format!("dir {}\nhz 11\n", folder.0.display()));
     let words = line.split('"').skip(3).step_by(2);
     words.map(|word| word.replace("/etc/larder/larder.conf", &base)).collect()
