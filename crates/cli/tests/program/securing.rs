@@ -214,7 +214,7 @@ fn the_logs_show_a_confined_user_only_what_it_may_read() {
         assert!(line.contains(shown) && !line.contains("hidden"), "{request}: {line}");
     }
     for request in ["GET hidden", "PUBLISH hidden x", "GET own1"] {
-        log_in("nobody").ask_error(request);
+        assert!(log_in("nobody").ask_error(request).starts_with("NOPERM"));
     }
     for request in ["SLOWLOG GET -1", "COMMANDLOG GET -1 LARGE-REQUEST", "ACL LOG"] {
         let reply = shop.ask(request);
