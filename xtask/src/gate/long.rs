@@ -252,7 +252,7 @@ pub const LONG: Tier = Tier {
             "actionlint accepts the workflows",
             &[Need::Actionlint],
             &[Call(lint_scripts::workflows)],
-        ).covering(&[&[".github/"]]),
+        ),
         step(
             "helm",
             "the chart on a real control plane",
