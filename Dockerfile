@@ -12,17 +12,18 @@
 ARG RUST_IMAGE=docker.io/library/rust:1.95.0-bookworm
 
 FROM --platform=$BUILDPLATFORM $RUST_IMAGE AS build
+# podman leaves it empty when Compose asks for the build.
 ARG TARGETARCH
 WORKDIR /source
 COPY rust-toolchain.toml packaging/install-build-tools.sh ./
-RUN sh install-build-tools.sh $TARGETARCH
+RUN sh install-build-tools.sh "${TARGETARCH:-$(dpkg --print-architecture)}"
 COPY . .
 # Cargo compares modification times, and the cache may hold the newer build of another clone. So all own files count as changed.
 RUN --mount=type=cache,id=larder-registry,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,id=larder-target,target=/source/target,sharing=locked \
     find crates xtask -name '*.rs' -exec touch {} + && \
     rm -rf target/tools && \
-    cargo xtask images --target $TARGETARCH && \
+    cargo xtask images --target "${TARGETARCH:-$(dpkg --print-architecture)}" && \
     cp -a target/package /images && \
     rm /images/*/Containerfile /images/*/.dockerignore
 
