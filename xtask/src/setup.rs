@@ -54,7 +54,11 @@ pub enum Need {
     Kubernetes,
     /// What a kubelet and kube-proxy need.
     Containerd,
-    /// The container runtime, and the shell of the image.
+    /// Any Helm, to pack the chart.
+    Helm,
+    /// The linter of GitHub's workflows.
+    Actionlint,
+    /// The container runtime.
     Podman,
     /// The tools that build and boot Debian machines.
     Nspawn,
@@ -169,10 +173,9 @@ impl Need {
                     .context("set LARDER_KUBERNETES to the folder of these programs")
             }
             Need::Containerd => provide_containerd(),
-            Need::Podman => require(&[
-                (&["podman", "--version"], "podman (Debian: podman, crun)"),
-                (&["busybox", "true"], "BusyBox (Debian: busybox-static)"),
-            ]),
+            Need::Helm => find_or_fetch(["helm", "version"], "kubernetes-helm=4.2.0"),
+            Need::Actionlint => find_or_fetch(["actionlint", "-version"], "actionlint"),
+            Need::Podman => require(&[(&["podman", "--version"], "podman (Debian: podman, crun)")]),
             Need::Nspawn => require(&[
                 (&["systemd-nspawn", "--version"], "systemd-nspawn (Debian: systemd-container)"),
                 (&["mmdebstrap", "--version"], "mmdebstrap (Debian: mmdebstrap)"),
@@ -238,6 +241,8 @@ impl fmt::Display for Need {
             Need::Namespaces => out.write_str("network namespaces"),
             Need::Kubernetes => out.write_str("Helm and Kubernetes"),
             Need::Containerd => out.write_str("containerd"),
+            Need::Helm => out.write_str("Helm"),
+            Need::Actionlint => out.write_str("actionlint"),
             Need::Podman => out.write_str("podman"),
             Need::Nspawn => out.write_str("systemd-nspawn"),
             Need::Strace => out.write_str("strace"),
@@ -286,6 +291,15 @@ fn provide_containerd() -> Result<()> {
         (&["nft", "--version"], "nft (Debian: nftables)"),
         (&["catatonit", "--version"], "catatonit (Debian: catatonit)"),
     ])
+}
+
+/// Fetches a package of conda-forge unless this command of it works.
+fn find_or_fetch(line: [&str; 2], package: &str) -> Result<()> {
+    let [name, _] = line;
+    if works(&line) {
+        return Ok(());
+    }
+    conda(package, &tool_folder(name)).with_context(|| format!("install {name}"))
 }
 
 fn provide_applications() -> Result<()> {
