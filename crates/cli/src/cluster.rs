@@ -286,9 +286,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             access.and_then(|access| rotate.run(access, arguments.login.profile()?))
         }
         Action::Backup(backup) => access.and_then(|access| backup.run(access)),
-        Action::Restore(restore) => {
-            access.and_then(|access| restore.run(access, arguments.login.profile()?.as_ref()))
-        }
+        Action::Restore(restore) => access.and_then(|access| restore.run(access, &arguments.login)),
     })
 }
 

@@ -591,6 +591,15 @@ mod tests {
     }
 
     #[test]
+    fn the_unsharded_databases_are_a_last_line_of_their_own() {
+        let text = format!("{} :0@0 myself,master - 0 0 0 connected 0-16383\n", "a".repeat(40));
+        let conf = NodesConf::parse(&format!("{text}unsharded 0,2\n")).unwrap().unwrap();
+        assert_eq!(Vec::from_iter(conf.unsharded.iter()), [0, 2]);
+        assert!(conf.render().ends_with("\nunsharded 0,2\n"));
+        assert!(NodesConf::parse(&format!("{text}unsharded 256\n")).is_err());
+    }
+
+    #[test]
     fn an_empty_file_is_no_configuration() {
         assert_eq!(NodesConf::parse(""), Ok(None));
         assert_eq!(NodesConf::parse("\n\n"), Ok(None));

@@ -22,6 +22,18 @@ use crate::survey::Survey;
 /// Time for links that are just starting.
 const LINK_WAIT: Duration = Duration::from_secs(10);
 
+/// After the restore, a join could not tell the backup's shared keys from those that the applications have written since.
+fn unlinked(session: &Session) -> Option<String> {
+    let region = session.pool.expected_region.as_ref()?;
+    region.fault(session.survey())?;
+    Some(format!(
+        "The profile records this cluster as region {}, but it is not linked. Link it first with `larder geo refresh`, which brings \
+         the shared keys, and then restore with --local. Otherwise shared keys that were deleted since the backup can come back in \
+         all regions.",
+        region.name
+    ))
+}
+
 /// Refuses a restore that a region could not finish, or whose effect on the other regions cannot be known. Returns the
 /// warnings for the plan.
 pub fn check(
@@ -35,7 +47,9 @@ pub fn check(
             "Left out because of a shared or invalidate prefix: {keys}. No other region is changed, unless the target has to evict shared keys."
         )]);
     }
-    let Some(settings) = settings_of(session)? else { return Ok(Vec::new()) };
+    let Some(settings) = settings_of(session)? else {
+        return Ok(Vec::from_iter(unlinked(session)));
+    };
     let shared = count_shared(source, &settings)?;
     let peers: Vec<&str> = settings.peers().map(|peer| &*peer.name).collect();
     if peers.is_empty() {

@@ -8,7 +8,9 @@ use larder_admin::restore::{Existing, Extent, Wanted, restore};
 use larder_admin::{Access, Address};
 
 use super::Target;
-use crate::profile::{DECLARATION_FILE, Profile, find_member};
+use crate::geo::record::expected_region;
+use crate::login::Login;
+use crate::profile::{DECLARATION_FILE, find_member};
 
 const STORE_HELP: &str = "For s3://, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL.";
 
@@ -87,7 +89,9 @@ impl Restore {
         }
     }
 
-    pub fn run(&self, access: Access, profile: Option<&Profile>) -> Result<(), String> {
+    pub fn run(&self, access: Access, login: &Login) -> Result<(), String> {
+        let profile = login.profile()?;
+        let profile = profile.as_ref();
         let existing = match (self.replace, self.merge) {
             (true, _) => Existing::Replace,
             (false, true) => Existing::Merge,
@@ -104,7 +108,7 @@ impl Restore {
             declaration.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
         let is_declared = |part: &str| declaration.get(part).is_some_and(|it| !it.is_null());
         let wanted = Wanted {
-            adopts_unsharded: true,
+            adopts_unsharded: !is_declared("unshardedDatabases"),
             data: (!self.no_data).then_some(existing),
             only_own_keys: self.local,
             users: self.extent(self.users),
@@ -113,6 +117,8 @@ impl Restore {
             is_in_profile: &is_in_profile,
             is_declared_in_profile: &is_declared,
         };
-        conduct.run(access, address, |session| restore(session, &places, wanted))
+        let mut pool = super::console::pool(access);
+        pool.expected_region = expected_region(login)?;
+        conduct.run_with(pool, address, |session| restore(session, &places, wanted))
     }
 }

@@ -49,6 +49,8 @@ pub(super) struct Census {
     /// Those that stay because `key-groups` keeps them.
     pub kept: u64,
     shared: u64,
+    /// The type and name of a list or stream among the keys to be dropped.
+    queue: Option<(String, String)>,
 }
 
 impl Census {
@@ -58,7 +60,10 @@ impl Census {
             0 => String::new(),
             kept => format!(", and spare {}", counted(kept, "kept key")),
         };
-        format!("; drop its {which} ({} now){spared}", self.cached)
+        let queue = self.queue.as_ref().map_or_else(String::new, |(kind, key)| {
+            format!(", among them the {kind} '{key}', which may be a job queue")
+        });
+        format!("; drop its {which} ({} now{queue}){spared}", self.cached)
     }
 }
 
@@ -74,10 +79,36 @@ impl Operation<'_> {
         found.sort_by_key(Found::is_joining);
         let mut warnings = Vec::new();
         require_complete_member(found)?;
+        warnings.extend(self.about_key_groups(group, found));
         for region in found.iter_mut().filter(|it| it.is_joining()) {
             warnings.extend(self.plan_join(group, region, joining)?);
         }
         Ok(warnings)
+    }
+
+    /// The value of `key-groups` on a primary; `None` if the user may not read it.
+    fn key_groups(&mut self, address: &Address) -> Option<String> {
+        let reply = self.pool.call(address, &["CONFIG", "GET", key_groups::OPTION]).ok()?;
+        Some(replies::field_text(&reply, key_groups::OPTION).to_owned())
+    }
+
+    /// A rebuilt region has lost the groups that were added by command, and its eviction of a shared key deletes that everywhere.
+    fn about_key_groups(&mut self, group: &Settings, found: &[Found]) -> Vec<String> {
+        let member = found.iter().find(|it| !it.is_joining());
+        let member = member.filter(|_| !group.patterns(Mode::Shared).is_empty());
+        let wanted = member.and_then(|it| self.key_groups(&it.primaries.first()?.address));
+        let Some((member, wanted)) = member.zip(wanted) else { return Vec::new() };
+        let warning = |region: &Found| {
+            let address = &region.primaries.first()?.address;
+            kept::keeps_less(&wanted, &self.key_groups(address)?).then(|| {
+                format!(
+                    "The key groups of {} keep less than those of {}, so its evictions could delete shared keys in all regions. \
+                     First run: larder cluster config set {address} key-groups \"{wanted}\"",
+                    region.name, member.name
+                )
+            })
+        };
+        found.iter().filter(|it| it.is_joining()).filter_map(warning).collect()
     }
 
     fn plan_join(
@@ -113,6 +144,9 @@ impl Operation<'_> {
                  If its applications have changed data meanwhile, add --drop-everywhere."
             )));
         }
+        warnings.extend((!group.patterns(Mode::Shared).is_empty()).then(|| format!(
+            "Shared keys that {name} has deleted while it was not linked, such as the sessions of users who logged out, come back from the group."
+        )));
         match joining.shared {
             _ if group.patterns(Mode::Shared).is_empty() => {}
             None if census.shared > 0 => return Err(undecided(name, census.shared)),
@@ -176,11 +210,10 @@ impl Operation<'_> {
         let mut census = Census::default();
         for Primary { address, info, .. } in primaries {
             // A user who may not read the option gets a plan that counts the kept keys as dropped.
-            let groups = self.pool.call(address, &["CONFIG", "GET", key_groups::OPTION]).ok();
-            let rules =
-                groups.and_then(|it| kept::rules(replies::field_text(&it, key_groups::OPTION)));
+            let rules = self.key_groups(address).as_deref().and_then(kept::rules);
             let mut seen = 0;
-            scan(self.pool.connection(address)?, |_, keys| {
+            scan(self.pool.connection(address)?, |connection, keys| {
+                let mut dropped = Vec::new();
                 for key in keys {
                     match group.mode_of(key) {
                         Some(Mode::Shared) => census.shared += 1,
@@ -189,10 +222,14 @@ impl Operation<'_> {
                         Some(Mode::Invalidate) => {
                             match rules.as_ref().is_some_and(|it| it.has(0, key)) {
                                 true => census.kept += 1,
-                                false => census.cached += 1,
+                                false => dropped.push(*key),
                             }
                         }
                     }
+                }
+                census.cached += dropped.len() as u64;
+                if census.queue.is_none() {
+                    census.queue = find_queue(connection, &dropped)?;
                 }
                 seen += keys.len();
                 self.operator
@@ -236,18 +273,22 @@ fn require_complete_member(found: &[Found]) -> Result<(), Failure> {
 /// Refuses lists and streams, which cannot be shared, before any region is changed. The server checks all kinds when it joins.
 fn require_mergeable(connection: &mut Connection, group: &Settings) -> Result<(), Failure> {
     scan(connection, |connection, keys| {
-        let shared = || keys.iter().filter(|key| group.mode_of(key) == Some(Mode::Shared));
-        let asks: Vec<_> = shared().map(|key| vec![b"TYPE".as_slice(), key]).collect();
-        for (reply, key) in connection.pipeline(&asks)?.iter().zip(shared()) {
-            if let kind @ ("list" | "stream") = replies::text(reply) {
-                let (key, address) = (shown(key), connection.address());
-                let problem =
-                    format!("The key '{key}' of {address} is a {kind}, which cannot be shared.");
-                return Err(
-                    Failure::new(problem).advise("Rename or delete it, or use --drop-shared.")
-                );
-            }
-        }
-        Ok(())
+        let shared = keys.iter().filter(|key| group.mode_of(key) == Some(Mode::Shared));
+        let shared: Vec<&[u8]> = shared.copied().collect();
+        let Some((kind, key)) = find_queue(connection, &shared)? else { return Ok(()) };
+        let address = connection.address();
+        Err(Failure::new(format!(
+            "The key '{key}' of {address} is a {kind}, which cannot be shared."
+        ))
+        .advise("Rename or delete it, or use --drop-shared."))
     })
+}
+
+/// The type and the printable name of the first list or stream among these keys.
+fn find_queue(node: &mut Connection, keys: &[&[u8]]) -> Result<Option<(String, String)>, Failure> {
+    let asks: Vec<_> = keys.iter().map(|key| vec![b"TYPE".as_slice(), key]).collect();
+    let replies = node.pipeline(&asks)?;
+    let mut types = replies.iter().map(replies::text).zip(keys);
+    let found = types.find(|(kind, _)| matches!(*kind, "list" | "stream"));
+    Ok(found.map(|(kind, key)| (kind.to_owned(), shown(key))))
 }

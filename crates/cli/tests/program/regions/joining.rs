@@ -50,6 +50,21 @@ fn a_join_drops_invalidate_keys_in_that_region_only_and_spares_local_and_kept_on
 
 #[test]
 #[ignore = "needs several servers"]
+fn the_plan_of_a_join_names_missing_key_groups_and_a_queue_that_it_would_drop() {
+    let [a, b] = [(); 2].map(|()| Site::start(&["--key-groups", "logins prefix=s: keep"]));
+    create(PREFIXES, &[&a, &b]);
+    let c = Site::start(&[]);
+    c.ask("RPUSH c:jobs one");
+    let (_, text) = geo(&format!("add-region {} r2={} --dry-run", a.address(), c.address()));
+    for phrase in
+        ["key-groups \"logins prefix=s: keep\"", "the list 'c:jobs'", "come back from the group"]
+    {
+        assert!(text.contains(phrase), "{text}");
+    }
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn a_merge_adds_what_the_group_lacks_and_changes_none_of_its_values() {
     for is_old in [false, true] {
         let options = ["--region-tombstone-margin", if is_old { "1" } else { "600" }];
