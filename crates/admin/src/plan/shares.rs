@@ -48,7 +48,7 @@ pub(super) struct Shard {
     pub id: NodeId,
     /// Ascending by slot.
     pub pieces: Vec<Piece>,
-    /// The room for data of its smallest copy.
+    /// The room for sharded data of its smallest copy.
     pub capacity: f64,
     pub busy_load: f64,
     pub fullness: Fullness,
@@ -62,7 +62,13 @@ impl Shard {
         let piece = |slot| {
             let (bytes, is_pinned) = (EMPTY_SLOT_BYTES, has_home && slot == Slot::HOME);
             let empty = Piece { slot, bytes, kept: 0.0, load: 0.0, is_pinned, source: None };
-            pieces.get(&slot).map_or(empty, |measured| Piece { is_pinned, ..*measured })
+            match pieces.get(&slot) {
+                // Its bytes are taken off the shard's capacity instead.
+                Some(Piece { load, source, .. }) if is_pinned => {
+                    Piece { load: *load, source: source.map(|(index, _)| (index, 0.0)), ..empty }
+                }
+                measured => measured.copied().unwrap_or(empty),
+            }
         };
         // A node without a limit has no more memory than the others, as far as is known.
         let largest = weights.limits.values().filter_map(|it| it.capacity).max();
@@ -76,10 +82,15 @@ impl Shard {
                 .sources
                 .iter()
                 .find(|it| !it.slots.is_empty() && it.slots.difference(&slots).is_empty());
+            let machine = layout.node(*id).and_then(|node| node.memory.room());
+            let free_part = match has_home && slots.contains(Slot::HOME) {
+                true => part_beside_unsharded(weights, capacity.or(machine)),
+                false => 1.0,
+            };
             Shard {
                 id: *id,
                 pieces: slots.iter().map(piece).collect(),
-                capacity: capacity.map_or(UNLIMITED, |bytes| bytes.max(1) as f64),
+                capacity: free_part * capacity.map_or(UNLIMITED, |bytes| bytes.max(1) as f64),
                 busy_load: weights.limits.get(id).map_or(f64::MAX, |it| it.busy_load),
                 fullness: own.map_or(Fullness::Room, |source| source.fullness),
             }
@@ -128,6 +139,14 @@ impl Shard {
         to.pieces.extend(pieces);
         to.pieces.compact_sort_by_key(|piece| piece.slot);
     }
+}
+
+/// The part of the home shard's `room` that is left for sharded data. Counting the unsharded bytes as weight would drive a small
+/// cache off that shard, however much room it has.
+fn part_beside_unsharded(weights: &Weights, room: Option<u64>) -> f64 {
+    const PART_MIN: f64 = 0.001;
+    let unsharded = weights.bytes.get(&Slot::HOME).copied().unwrap_or(0) as f64;
+    room.map_or(1.0, |room| (1.0 - unsharded / room.max(1) as f64).max(PART_MIN))
 }
 
 fn pieces(weights: &Weights) -> BTreeMap<Slot, Piece> {

@@ -52,10 +52,14 @@ fn the_removal_of_all_nodes_of_the_home_shard_closes_another() {
 fn unsharded_data_counts_as_memory_that_cannot_move() {
     let mut start = created(&[0, 1, 2], 0);
     unshard(&mut start);
-    let weights =
-        weights(&start, &[9000 * MB; 3], |slot| if slot == 0 { 1024 * MB } else { MB / 8 });
+    let bytes = |slot| if slot == 0 { 1024 * MB } else { MB / 8 };
+    // With plenty of room, the sharded data stays evenly spread.
+    assert_eq!(rebalanced(&start, &weights(&start, &[90_000 * MB; 3], bytes)).steps, []);
+
+    let weights = weights(&start, &[2048 * MB; 3], bytes);
     let draft = rebalanced(&start, &weights);
     assert!(!moves_home(&draft.steps));
     let sizes = megabytes(&draft.layout, &weights);
-    assert!(sizes.iter().all(|size| size.abs_diff(1024) < 60), "{sizes:?}");
+    let mut pairs = sizes.iter().zip([1024 + 410, 819, 819]);
+    assert!(pairs.all(|(size, wanted)| size.abs_diff(wanted) < 50), "{sizes:?}");
 }
