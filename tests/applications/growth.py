@@ -165,11 +165,14 @@ def play(site: Site) -> None:
     larder(*proposal[1].split(), "--yes")
     larder("cluster", "apply", "--yes")
     passed("Three shards")
-    sizes = [int(larder("cli", node["address"], "-n", "1", "dbsize")) for node in site.primaries()]
+    sizes = [int(larder("cli", node["address"], "-n", "1", "dbsize").split()[0]) for node in site.primaries()]
     print(f"The shards have {sizes} keys of the cache.")
-    assert min(sizes) > sum(sizes) / 5, "the cache is not spread"
+    assert min(sizes) > sum(sizes) * 0.3, "the cache is not spread"
 
-    site.database(0).setrange("large", 5_000_000, "x")
+    larder("cluster", "config", "set", "maxmemory", "100mb", "--yes")
+    for number in range(30):
+        site.database(0).setrange(f"large:{number}", 1_000_000, "x")
+    until("the large keys are counted", lambda: int(larder("cli", site.primaries()[0]["address"], "info", "memory").split("unsharded_data:")[1].split()[0]) > 30_000_000)
     assert "Move" in larder("cluster", "rebalance", "--yes")
     passed("A rebalance")
 

@@ -178,6 +178,7 @@ pub fn run(args: &Args) -> Result<()> {
     let mut search = Search {
         servers: &servers,
         waivers: &waivers,
+        has_several_shards: args.unsharded,
         generator: Generator::new(args.seed, &subjects.groups.concat()),
         coverage: Coverage::default(),
         found: BTreeMap::new(),
@@ -253,6 +254,19 @@ fn is_comparable_across_nodes(event: &Event) -> bool {
         && !event.words.first().is_some_and(is_different)
 }
 
+/// These commands belong to no database, so a transaction refuses them even in an unsharded one.
+fn leave_out_queued_commands_for_all_shards(events: &mut Vec<Event>) {
+    let mut queues = [false; LANES];
+    events.retain(|Event { lane, words, .. }| {
+        let is =
+            |name: &str| words.first().is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+        if words.len() == 1 && (is("MULTI") || is("EXEC") || is("DISCARD")) {
+            queues[*lane] = is("MULTI");
+        }
+        !(queues[*lane] && (is("FUNCTION") || is("FLUSHALL")))
+    });
+}
+
 /// A run with the tier proves something only if commands have read values from it.
 fn check_storage(server: &Server) -> Result<()> {
     let info = server.try_connect()?.try_info("storage")?;
@@ -266,6 +280,7 @@ fn check_storage(server: &Server) -> Result<()> {
 struct Search<'s> {
     servers: &'s Servers,
     waivers: &'s Waivers,
+    has_several_shards: bool,
     generator: Generator,
     coverage: Coverage,
     /// Names of commands that differed, and how often.
@@ -279,6 +294,9 @@ impl Search<'_> {
         let lanes = if number & 2 == 0 { 1 } else { LANES };
         let mut events = self.generator.events(lanes, if lanes == 1 { SOLO } else { CROWD });
         events.retain(|event| self.servers.others.is_empty() || is_comparable_across_nodes(event));
+        if self.has_several_shards {
+            leave_out_queued_commands_for_all_shards(&mut events);
+        }
         let mut stage = Stage::open(self.servers, self.waivers, version, lanes, WAIT)?;
         self.generator.announce(&mut stage.coverage);
         let found = stage.play(&events);
