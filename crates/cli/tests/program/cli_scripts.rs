@@ -149,6 +149,17 @@ fn under_its_name_the_output_and_the_exit_status_are_those_of_redis_cli() {
 }
 
 #[test]
+fn the_first_snapshot_with_field_ttls_succeeds_in_the_configured_format() {
+    for (format, header) in [("auto", "REDIS0012"), ("valkey", "VALKEY080")] {
+        let server = larder().option("rdb-field-ttl-format", format).start();
+        server.ask("HSET h f v");
+        server.ask("HEXPIRE h 9999 FIELDS 1 f");
+        let (status, snapshot, error) = run(named("larder"), server.port, "--rdb -", "");
+        assert!(status == 0 && snapshot.starts_with(header), "{format}: {error}");
+    }
+}
+
+#[test]
 fn a_snapshot_is_saved_whole_or_not_at_all() {
     let folder = Folder::new("cli-rdb");
     let server = scene(&folder);

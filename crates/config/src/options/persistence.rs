@@ -37,7 +37,7 @@ pub(super) static ROWS: &[Row] = &[
         "rdb-field-ttl-format",
         Kind::Choice(&["auto", "redis", "valkey"]),
         "auto",
-        "Format of hash field TTLs in RDB files and DUMP payloads: that of Redis 7.4 and later, or of Valkey 9. With auto, files keep the format that the server found at its start, and all else uses that of Redis.",
+        "Format of hash field TTLs in RDB files and DUMP payloads: that of Redis 7.4 and later, or of Valkey 9. With auto, files and backups keep the format that the server found at its start, and all else uses that of Redis.",
     ),
     Row::new(
         "rdb-version-check",

@@ -181,6 +181,7 @@ fn base(
             }
         };
         if rdb {
+            server.durability().saves.note_field_deadlines(&server.engine().keyspace);
             rdb_file::write_data_file(
                 server,
                 config,

@@ -9,6 +9,7 @@ use std::time::Duration;
 use larder_engine::restrictions::{Restriction, Restrictions};
 use larder_persist::rdb::{Version, WriteError};
 use larder_store::snapshot::Snapshot;
+use larder_store::{DbIndex, Keyspace};
 use parking_lot::Mutex;
 
 use super::point::Point;
@@ -191,9 +192,22 @@ impl Saves {
     /// Learns from an error what the usual version cannot hold: a newer one is written until that is gone.
     pub fn note_failure(&self, error: &SaveError) {
         if let SaveError::Write(WriteError::FieldDeadlines(_)) = error {
-            let [count, _] = &self.refusals;
-            count.fetch_add(1, Ordering::Relaxed);
+            self.require_newer_version();
         }
+    }
+
+    /// Looks for fields with TTLs before a snapshot whose failure somebody would see. A hash that gets its first one in the meantime
+    /// still fails that snapshot once.
+    pub fn note_field_deadlines(&self, keyspace: &Keyspace) {
+        let mut databases = (0..=u8::MAX).take(keyspace.databases()).map(DbIndex);
+        if !self.needs_newer_version() && databases.any(|db| keyspace.expiring_hashes(db) > 0) {
+            self.require_newer_version();
+        }
+    }
+
+    fn require_newer_version(&self) {
+        let [count, _] = &self.refusals;
+        count.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(super) fn begin(&self) -> bool {

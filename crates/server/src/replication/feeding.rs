@@ -36,7 +36,6 @@ use crate::node::budget::Transfer;
 use crate::system::clock::{Instant, uptime_ms};
 use crate::system::log::{notice, warning};
 use crate::system::threads;
-use larder_store::DbIndex;
 use sharing::Waiting;
 
 /// How long a thread sleeps before it looks around.
@@ -600,25 +599,22 @@ fn failed(server: &dyn ReplicationHost, error: &SaveError) -> End {
     End::Snapshot(error.to_string())
 }
 
-fn has_field_deadlines(server: &dyn ReplicationHost) -> bool {
-    let keyspace = &server.engine().keyspace;
-    let mut databases = (0..=u8::MAX).take(keyspace.databases()).map(DbIndex);
-    server.durability().saves.needs_newer_version()
-        || databases.any(|db| keyspace.expiring_hashes(db) > 0)
-}
-
 /// The version that a replica can read.
 fn version_for(server: &dyn ReplicationHost, replica_state: &ReplicaState) -> Version {
+    let saves = &server.durability().saves;
+    saves.note_field_deadlines(&server.engine().keyspace);
     match replica_state.version {
         // Its snapshot becomes the base of its AOF, which Redis 7.0 and Valkey are to load too.
-        _ if replica_state.is_larder && has_field_deadlines(server) => Version::REDIS_FIELD_TTL,
+        _ if replica_state.is_larder && saves.needs_newer_version() => Version::REDIS_FIELD_TTL,
         _ if replica_state.is_larder => Version::DEFAULT,
         // A build of a branch, of whatever age: what every Valkey reads.
         0x00ff_ffff => Version::Redis(11),
         0x0009_0000.. => Version::VALKEY_FIELD_TTL,
         0x0008_0000.. => Version::Redis(11),
+        // A backup, such as that of `redis-cli --rdb`, should load wherever the server's own file does.
+        _ if replica_state.snapshot_only => saves.version(&server.node().config()),
         // A Redis does not say which it is: what 7.0 reads, if that can hold the data.
-        _ if server.durability().saves.needs_newer_version() => Version::REDIS_FIELD_TTL,
+        _ if saves.needs_newer_version() => Version::REDIS_FIELD_TTL,
         _ => Version::DEFAULT,
     }
 }
