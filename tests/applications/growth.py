@@ -41,8 +41,8 @@ def until(what: str, condition: Callable[[], object]) -> None:
 
 
 def spawn(log: str, command: list[str], **options: Any) -> subprocess.Popen[bytes]:
-    output = options.pop("stdout", None) or cleanup.enter_context(Path(f"{log}.log").open("ab"))
-    process = cleanup.enter_context(subprocess.Popen(command, stdout=output, stderr=output, **options))
+    with Path(f"{log}.log").open("ab") as output:
+        process = cleanup.enter_context(subprocess.Popen(command, stdout=output, stderr=output, **options))
     cleanup.callback(process.kill)
     return process
 

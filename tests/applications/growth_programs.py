@@ -116,7 +116,7 @@ def main() -> None:
         try:
             produce(f"job-{number}")
             record("accepted", f"job-{number}")
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - the check counts every kind
             record("error", f"{type(error).__name__}: {error}")
         time.sleep(0.1)
 

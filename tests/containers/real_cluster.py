@@ -179,7 +179,7 @@ class RealCluster(ControlPlane):
         kubelet += [f"--node-ip={address}", f"--hostname-override={name}", "--housekeeping-interval=60s"]
         command = ["unshare", "--mount", "sh", "-ec", MACHINE, "sh", folder, *kubelet]
         with (self.folder / f"{name}.log").open("w") as log:
-            process = subprocess.Popen(map(str, command), cwd=self.folder, env=self.environment, stdout=log, stderr=log)
+            process = subprocess.Popen([str(word) for word in command], cwd=self.folder, env=self.environment, stdout=log, stderr=log)
         self.kubelets[name] = process
         self.processes.append(process)
 
