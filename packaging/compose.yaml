@@ -1,7 +1,7 @@
 # A Larder cluster of three shards with one replica each, on one machine. It publishes no port.
 # Plain clients connect to larder-nodes:6380, and cluster clients to larder-nodes:6379. These are not the usual numbers.
 # To resize it, change the nodes and the numbers of `apply`. Delete a node's service only after `apply` has removed the node.
-# It needs the image, and the variables LARDER_PASSWORD and LARDER_CLUSTER_SECRET.
+# It needs the variables LARDER_PASSWORD and LARDER_CLUSTER_SECRET, and builds the image if that is missing.
 name: larder
 
 x-environment: &environment
@@ -10,6 +10,8 @@ x-environment: &environment
 
 x-node: &node
   image: larder
+  # The name is local. In a public registry it could belong to anyone.
+  pull_policy: never
   command:
     - --cluster-enabled
     - "yes"
@@ -89,6 +91,9 @@ services:
   # Forms the cluster, and keeps it in this shape. It removes members that its command does not name.
   apply:
     image: larder
+    pull_policy: never
+    # For all services. Several builds of one name would collide.
+    build: ..
     restart: unless-stopped
     entrypoint: [/usr/bin/larder, cluster, apply, --shards, "3", --replicas, "1", --watch, --yes]
     command: ["larder-1:6379", "larder-2:6379", "larder-3:6379", "larder-4:6379", "larder-5:6379", "larder-6:6379"]

@@ -54,7 +54,11 @@ pub enum Need {
     Kubernetes,
     /// What a kubelet and kube-proxy need.
     Containerd,
-    /// The container runtime, and the shell of the image.
+    /// Any Helm, to pack the chart.
+    Helm,
+    /// The linter of GitHub's workflows.
+    Actionlint,
+    /// The container runtime.
     Podman,
     /// The tools that build and boot Debian machines.
     Nspawn,
@@ -168,17 +172,10 @@ impl Need {
                     .and_then(|()| conda("kubernetes-helm=3.15.1", &tool_folder("helm3")))
                     .context("set LARDER_KUBERNETES to the folder of these programs")
             }
-            Need::Containerd => require(&[
-                (&["containerd", "--version"], "containerd (Debian: containerd, runc)"),
-                (&["test", "-x", "/usr/lib/cni/ptp"], "CNI (Debian: containernetworking-plugins)"),
-                (&["iptables", "--version"], "iptables (Debian: iptables)"),
-                (&["nft", "--version"], "nft (Debian: nftables)"),
-                (&["catatonit", "--version"], "catatonit (Debian: catatonit)"),
-            ]),
-            Need::Podman => require(&[
-                (&["podman", "--version"], "podman (Debian: podman, crun)"),
-                (&["busybox", "true"], "BusyBox (Debian: busybox-static)"),
-            ]),
+            Need::Containerd => provide_containerd(),
+            Need::Helm => find_or_fetch(["helm", "version"], "kubernetes-helm=4.2.0"),
+            Need::Actionlint => find_or_fetch(["actionlint", "-version"], "actionlint"),
+            Need::Podman => require(&[(&["podman", "--version"], "podman (Debian: podman, crun)")]),
             Need::Nspawn => require(&[
                 (&["systemd-nspawn", "--version"], "systemd-nspawn (Debian: systemd-container)"),
                 (&["mmdebstrap", "--version"], "mmdebstrap (Debian: mmdebstrap)"),
@@ -244,6 +241,8 @@ impl fmt::Display for Need {
             Need::Namespaces => out.write_str("network namespaces"),
             Need::Kubernetes => out.write_str("Helm and Kubernetes"),
             Need::Containerd => out.write_str("containerd"),
+            Need::Helm => out.write_str("Helm"),
+            Need::Actionlint => out.write_str("actionlint"),
             Need::Podman => out.write_str("podman"),
             Need::Nspawn => out.write_str("systemd-nspawn"),
             Need::Strace => out.write_str("strace"),
@@ -282,6 +281,25 @@ fn provide_peer(peer: Peer) -> Result<()> {
     conda(&package, &peer.folder()).with_context(|| format!("set {variable} to its path"))?;
     ensure!(peer.find().is_some(), "the program in {} does not run", peer.folder().display());
     Ok(())
+}
+
+fn provide_containerd() -> Result<()> {
+    require(&[
+        (&["containerd", "--version"], "containerd (Debian: containerd, runc)"),
+        (&["test", "-x", "/usr/lib/cni/ptp"], "CNI (Debian: containernetworking-plugins)"),
+        (&["iptables", "--version"], "iptables (Debian: iptables)"),
+        (&["nft", "--version"], "nft (Debian: nftables)"),
+        (&["catatonit", "--version"], "catatonit (Debian: catatonit)"),
+    ])
+}
+
+/// Fetches a package of conda-forge unless this command of it works.
+fn find_or_fetch(line: [&str; 2], package: &str) -> Result<()> {
+    let [name, _] = line;
+    if works(&line) {
+        return Ok(());
+    }
+    conda(package, &tool_folder(name)).with_context(|| format!("install {name}"))
 }
 
 fn provide_applications() -> Result<()> {

@@ -241,7 +241,7 @@ struct Switch {
 pub fn run(arguments: &Arguments) -> ExitCode {
     let access = arguments.login.access();
     finish(match &arguments.action {
-        Action::Status(status) => return status::run(status, access),
+        Action::Status(status) => return status::run(status, access, &arguments.login),
         Action::Apply(apply)
             if apply.needs_profile() && matches!(arguments.login.profile(), Ok(None)) =>
         {
@@ -286,9 +286,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             access.and_then(|access| rotate.run(access, arguments.login.profile()?))
         }
         Action::Backup(backup) => access.and_then(|access| backup.run(access)),
-        Action::Restore(restore) => {
-            access.and_then(|access| restore.run(access, arguments.login.profile()?.as_ref()))
-        }
+        Action::Restore(restore) => access.and_then(|access| restore.run(access, &arguments.login)),
     })
 }
 

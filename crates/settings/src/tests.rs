@@ -119,6 +119,16 @@ fn the_file_of_release_0_2_is_read() {
     assert_eq!(Stored::decode(b""), Err(FileError::Signature));
 }
 
+/// The same for the version that release 0.6 refuses.
+#[test]
+fn the_file_of_release_0_7_with_an_unsharded_database_is_read() {
+    let file = include_bytes!("../tests/settings-0.7.larder");
+    assert!(file.starts_with(b"LARDER SETTINGS 3\n"));
+    let stored = Stored::decode(file).unwrap();
+    assert_eq!(stored.map.value(&Kind::DATABASE.key(b"0")), Some(&b"unsharded"[..]));
+    assert_eq!(stored.encode(), file);
+}
+
 #[test]
 fn an_unset_user_is_out_of_force_until_it_is_set_again() {
     let write = |map: &Map, kind: Kind| {

@@ -49,6 +49,8 @@ enum Task {
     Flips(check::flips::Args),
     /// The conformance scripts through the forwarding port of three shards.
     Forwarding(check::forwarding::Args),
+    /// Programs that need one shard run in an unsharded database while the cluster grows, fails and shrinks.
+    Growth(larder_checks::Subject),
     /// Both tags of the image in target/package, under podman; needs root.
     Image(check::packages::ImageArgs),
     /// `larder import` between real servers under load.
@@ -90,6 +92,8 @@ enum Task {
     Partitions(check::partitions::Args),
     /// The conformance scripts send a replica the same commands as Redis does.
     Propagation(check::propagation::Args),
+    /// The files of a release in target/publish, outside the checkout; needs root.
+    Published,
     /// Larder and Redis read each other's RDB files and payloads.
     RdbMatrix(check::rdb_matrix::Args),
     /// Larder and Redis replicate each other through link cuts, promotions and restarts.
@@ -118,6 +122,7 @@ fn main() -> Result<()> {
     match Task::parse() {
         Task::AofMatrix(args) => check::aof_matrix::run(&args),
         Task::Applications(args) => check::applications::run(&args),
+        Task::Growth(subject) => check::applications::growth::run(&subject),
         Task::Outages(args) => check::applications::outages::run(&args),
         Task::Sweeps(args) => check::applications::sweeps::run(&args),
         Task::BadInput(args) => check::bad_input::run(&args),
@@ -155,6 +160,7 @@ fn main() -> Result<()> {
         Task::Operate(args) => check::operate::run(&args),
         Task::Partitions(args) => check::partitions::run(&args),
         Task::Propagation(args) => check::propagation::run(&args),
+        Task::Published => check::packages::run_published(),
         Task::RdbMatrix(args) => check::rdb_matrix::run(&args),
         Task::Replication(args) => check::replication::run(&args),
         Task::Restarts(args) => check::restarts::run(&args),

@@ -94,9 +94,9 @@ impl Coverage {
     fn add_check(&mut self, line: &str) -> Result<()> {
         self.add_check_kit()?;
         let task = match line.split(' ').next().unwrap_or(line) {
-            "outages" | "sweeps" => "applications".to_owned(),
+            "growth" | "outages" | "sweeps" => "applications".to_owned(),
             "helm" | "kubelets" => "manifests".to_owned(),
-            "image" | "systemd" => "packages".to_owned(),
+            "image" | "published" | "systemd" => "packages".to_owned(),
             task => task.replace('-', "_"),
         };
         let modules = check_modules()?;
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_crate_is_covered_by_the_steps_of_all_that_builds_on_it() {
-        let path = "crates/cluster/src/membership/election.rs";
+        let path = "crates/cluster/src/membership/election/voting.rs";
         for step in ["tests", "more-tests", "simulator", "restarts", "operate", "applications"] {
             assert!(covering(&CI, path).contains(&step), "{step}");
         }

@@ -162,3 +162,8 @@ fn read(name: &str) -> Result<String, Failure> {
         }
     }
 }
+
+/// The text at a path of an object; empty if there is none.
+pub(super) fn text<'a>(object: &'a Value, path: &str) -> &'a str {
+    object.pointer(path).and_then(Value::as_str).unwrap_or_default()
+}

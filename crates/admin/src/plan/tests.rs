@@ -1,6 +1,7 @@
 //! Properties of the plans: they reach their goal, keep the data safe on the way, and continue after any step.
 
 mod bytes;
+mod home;
 mod misses;
 mod shapes;
 mod sizes;

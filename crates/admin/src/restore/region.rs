@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use larder_cluster::layout::Node;
 use larder_persist::rdb::Entry;
 use larder_regions::{Mode, Settings};
 use larder_remote::{Connection, Error};
@@ -11,16 +10,29 @@ use larder_store::Typed;
 use larder_store::ValueRef;
 use larder_store::value::module::json::Document;
 
+use super::own_keys::{OFFER, settings_of};
 use super::source::Source;
 use super::{Existing, values};
 use crate::backup::{counted, now};
 use crate::info::Info;
 use crate::operation::{Failure, Session, in_each_database};
-use crate::regions::{links_of, scan, settings_at};
+use crate::regions::{links_of, scan};
 use crate::survey::Survey;
 
 /// Time for links that are just starting.
 const LINK_WAIT: Duration = Duration::from_secs(10);
+
+/// After the restore, a join could not tell the backup's shared keys from those that the applications have written since.
+fn unlinked(session: &Session) -> Option<String> {
+    let region = session.pool.expected_region.as_ref()?;
+    region.fault(session.survey())?;
+    Some(format!(
+        "The profile records this cluster as region {}, but it is not linked. Link it first with `larder geo refresh`, which brings \
+         the shared keys, and then restore with --local. Otherwise shared keys that were deleted since the backup can come back in \
+         all regions.",
+        region.name
+    ))
+}
 
 /// Refuses a restore that a region could not finish, or whose effect on the other regions cannot be known. Returns the
 /// warnings for the plan.
@@ -29,7 +41,15 @@ pub fn check(
     source: &Source,
     existing: Existing,
 ) -> Result<Vec<String>, Failure> {
-    let Some(settings) = settings_of(session)? else { return Ok(Vec::new()) };
+    if source.scope.is_partial() {
+        let keys = counted(source.left_out, "key");
+        return Ok(vec![format!(
+            "Left out because of a shared or invalidate prefix: {keys}. No other region is changed, unless the target has to evict shared keys."
+        )]);
+    }
+    let Some(settings) = settings_of(session)? else {
+        return Ok(Vec::from_iter(unlinked(session)));
+    };
     let shared = count_shared(source, &settings)?;
     let peers: Vec<&str> = settings.peers().map(|peer| &*peer.name).collect();
     if peers.is_empty() {
@@ -43,12 +63,12 @@ pub fn check(
         let problem = format!(
             "The target is region {name}, and a restore would change keys in {peers} that it may not have received. {problem}"
         );
-        return Err(Failure::new(problem).advise(
-            "A region that has lost its data gets the shared keys from the others: check with `larder geo status`. \
+        return Err(Failure::new(problem).advise(format!(
+            "{OFFER} A region that has lost its data gets the shared keys from the others: check with `larder geo status`. \
              To overwrite them in all regions with the values in the files, add --merge.",
-        ));
+        )));
     }
-    let mut warnings = Vec::new();
+    let mut warnings = vec![OFFER.to_owned()];
     if existing == Existing::Replace {
         let patterns = [Mode::Shared, Mode::Invalidate].map(|mode| settings.patterns(mode));
         let patterns = patterns.concat().join(" ");
@@ -66,11 +86,15 @@ pub fn check(
     Ok(warnings)
 }
 
-fn settings_of(session: &mut Session) -> Result<Option<Settings>, Failure> {
+/// Begins the advice of a refusal with the restore of the own keys, if the target is a region.
+pub fn offer_own_keys(session: &Session, source: &Source, failure: Failure) -> Failure {
     let survey = session.survey();
-    let is_region = |node: &&Node| survey.info(node.id).is_some_and(Info::is_region);
-    let address = survey.layout.owners().find(is_region).map(|node| node.address.clone());
-    address.map(|address| settings_at(&mut session.pool, &address)).transpose()
+    let mut owners = survey.layout.owners().filter_map(|node| survey.info(node.id));
+    if source.scope.is_partial() || !owners.any(Info::is_region) {
+        return failure;
+    }
+    let advice = format!("{OFFER} {}", failure.advice());
+    failure.advise(advice)
 }
 
 /// The number of keys in the files that would be shared. Fails for one that a region refuses.
@@ -88,7 +112,7 @@ fn count_shared(source: &Source, settings: &Settings) -> Result<u64, Failure> {
                 values::shown(&entry.key),
                 settings.own_name
             );
-            let advice = "Restore into a server that is not a region, delete or rename such keys, and take a backup there.";
+            let advice = format!("{OFFER} Otherwise restore into a server that is not a region, delete or rename such keys, and take a backup there.");
             return Err(Failure::new(problem).advise(advice));
         }
         Ok(())

@@ -1,6 +1,21 @@
 //! Membership of a cluster, failure detection, slot ownership and failover, as one state machine without I/O. It speaks the
 //! bus protocol of Redis 7 and Valkey 8/9, and real nodes of both are fellow members.
 //!
+//! # Subjects
+//!
+//! | Folder | Question |
+//! |---|---|
+//! | `detection` | Which nodes are alive, and may this one serve? |
+//! | `election` | Which replica takes the place of its primary, and when? |
+//! | `restart` | Whose data is current after a restart? |
+//! | `slots` | Which shard owns a slot, and how does it move? |
+//! | `joining` | Which nodes are members, and which shard does each serve? |
+//! | `keepers` | What does the roster decide, while keepers are on? |
+//!
+//! Each keeps its state in private fields, and lists its states at its head. The files beside these folders are the interface
+//! (`event`, `action`, `query`), the table of nodes that all subjects share (`members`), and the code that calls the subjects in order
+//! (`core`, `tick`, `receive`, `commands`, `output`).
+//!
 //! # How to drive the core
 //!
 //! 1. Load the data first. Then make the core with the text of nodes.conf (if there is one), the options, a first
@@ -23,80 +38,42 @@
 //! Queries (CLUSTER NODES, SLOTS, ...) are answered at once by `core.query(now, query)`.
 
 mod action;
-mod admission;
-mod arriving;
-mod authority;
-mod balance;
-mod balance_plan;
-mod candidacy;
 mod commands;
 mod core;
-mod crash;
-mod departed;
-mod disk;
+mod detection;
 mod election;
 mod event;
-mod failure;
-mod faults;
-mod fitness;
-mod following;
-mod gossip;
-mod grants;
-mod handover;
-mod heartbeat;
 mod held_settings;
 mod invariants;
+mod joining;
 mod keepers;
-mod keeping;
-mod lag;
-mod lease;
-mod links;
-mod loading;
-mod log_phrases;
-mod manual_failover;
 mod members;
 mod node;
-mod open_slots;
 mod output;
 mod overview;
-mod ownership;
 mod publish;
 mod queries;
 mod query;
 mod receive;
-mod recovery;
-mod removal;
-mod replacement;
-mod replica_migration;
-mod rescue;
-mod restore;
-mod revival;
-mod seeds;
-mod send_queue;
+mod restart;
 mod services;
 mod settings;
-mod slot_exports;
-mod slot_imports;
-mod state;
+mod slots;
 mod stats;
-mod succession;
 mod tick;
-mod unsaved;
-mod upkeep;
-mod upkeep_state;
 
 pub use action::{Action, CommandError, Frame, Lane, Lasting, LogLevel};
 pub use core::{Core, Start};
+pub use detection::send_queue::{CONTROL_BYTES_MAX, QueueFull, SendQueue};
+pub use election::shutdown_handover::SwitchRefusal;
 pub use event::{
     Command, DataReport, Event, FailoverKind, Fault, LinkId, ShutdownStep, SlotChange,
 };
-pub use following::SyncRefusal;
-pub use handover::SwitchRefusal;
 pub use held_settings::SettingsPeer;
-pub use keeping::RosterStatus;
+pub use keepers::state::RosterStatus;
 pub use query::{Asker, Query, Value};
-pub use recovery::NotReady;
-pub use send_queue::{CONTROL_BYTES_MAX, QueueFull, SendQueue};
+pub use restart::primary_restart::NotReady;
+pub use restart::sync_check::SyncRefusal;
 pub use services::{Contact, PrimaryStatus, Voters};
 pub use settings::{EndpointType, NoLossSettings, Seed, Settings, UpkeepSettings};
 

@@ -1,40 +1,18 @@
-//! Unsharded databases as the cluster's runtime sees them: putting the list in force, and keeping slot 0 where their keys are.
+//! Unsharded databases as the cluster's runtime sees them: keeping slot 0 where their keys are.
 //! The list itself belongs to the settings (`server::held_settings::databases`).
 
 use std::time::Duration;
 
-use larder_base::{DatabaseSet, Slot};
+use larder_base::Slot;
 use larder_cluster::membership::{Command, SlotChange};
 use larder_commands::CommandError;
-use larder_engine::restrictions::Restriction;
 
 use super::host::ClusterHost;
-use super::{Request, slots};
-use crate::node::client_slots::Others;
 use crate::system::clock::Instant;
 
 /// A change of the settings normally reaches all members within a second.
 const SPREAD_TIME: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(20);
-
-/// Puts both sets in force. `states` are the workers in the exclusive section, and `None` before they serve.
-pub fn enact(
-    server: &dyn ClusterHost,
-    states: Option<&mut Others<'_>>,
-    unsharded: DatabaseSet,
-    closed: DatabaseSet,
-) {
-    let engine = server.engine();
-    *server.cluster().closed_databases.lock() = closed;
-    engine.restrictions.set(Restriction::ClosedDatabase, !closed.is_empty());
-    engine.restrictions.set(Restriction::Unsharded, !unsharded.is_empty());
-    if engine.keyspace.unsharded() != unsharded {
-        engine.keyspace.set_unsharded(unsharded);
-        states.into_iter().for_each(|states| slots::reroute_databases(server, states));
-        // The core records the list in nodes.conf.
-        server.cluster().send(Request::Look);
-    }
-}
 
 /// Refuses to move, import or empty slot 0 while a database is unsharded.
 ///

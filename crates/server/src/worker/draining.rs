@@ -27,7 +27,7 @@ impl Worker {
             return self.cancel_blocked_requests(state);
         }
         if orders.closed_clients == Scope::Earlier {
-            self.spare_subscribers(state);
+            self.spare_from_spreading(state);
         }
         let (drain, is_leaving) =
             (&self.server.shutdown.drain, orders.closed_clients == Scope::All);
@@ -49,15 +49,16 @@ impl Worker {
         }
     }
 
-    /// A subscriber would miss messages while it reconnects, and an even spread of the clients is not worth that.
-    fn spare_subscribers(&self, state: &mut WorkerState) {
-        let drain = &self.server.shutdown.drain;
-        let subscribers = state.with_tokens().filter(|(_, Client { connection, session })| {
-            session.subscription_count() > 0
+    /// A subscriber would miss messages while it reconnects, and an even spread of the clients is not worth that. A client of
+    /// an unsharded database would only be forwarded back to this node.
+    fn spare_from_spreading(&self, state: &mut WorkerState) {
+        let (drain, keyspace) = (&self.server.shutdown.drain, &self.server.node.engine.keyspace);
+        let spared = state.with_tokens().filter(|(_, Client { connection, session })| {
+            (session.subscription_count() > 0 || keyspace.is_unsharded(session.db))
                 && connection.forwarding.parting.is_none()
                 && drain.covers(Scope::Earlier, connection)
         });
-        for token in subscribers.map(|(token, _)| token).collect::<Vec<_>>() {
+        for token in spared.map(|(token, _)| token).collect::<Vec<_>>() {
             if let Some(client) = state.client(token) {
                 drain.spare(&mut client.connection);
             }

@@ -130,6 +130,9 @@ pub struct Args {
     /// Use one shard, with each connection on the forwarding port of another node.
     #[arg(long)]
     across_nodes: bool,
+    /// With --across-nodes: use three shards whose databases are unsharded.
+    #[arg(long, requires = "across_nodes")]
+    unsharded: bool,
     /// Play only scripts and functions.
     #[arg(long, group = "subjects")]
     scripts: bool,
@@ -175,6 +178,7 @@ pub fn run(args: &Args) -> Result<()> {
     let mut search = Search {
         servers: &servers,
         waivers: &waivers,
+        has_several_shards: args.unsharded,
         generator: Generator::new(args.seed, &subjects.groups.concat()),
         coverage: Coverage::default(),
         found: BTreeMap::new(),
@@ -225,11 +229,13 @@ fn start_larder(args: &Args, options: &[&str]) -> Result<(Server, Vec<Server>)> 
     if !args.across_nodes {
         return Ok((servers::start(&args.subject.tested(), options)?, Vec::new()));
     }
-    let mut nodes = servers::forwarding_setup(&args.subject.tested())
-        .args(options)
-        .cluster(1, 2)
-        .try_start()?
-        .nodes;
+    let (subject, (shards, replicas)) =
+        (args.subject.tested(), if args.unsharded { (3, 0) } else { (1, 2) });
+    let setup = servers::forwarding_setup(&subject).args(options);
+    let mut nodes = setup.cluster(shards, replicas).try_start()?.nodes;
+    if args.unsharded {
+        servers::unshard_all(&subject, &nodes[0])?;
+    }
     for node in &mut nodes {
         node.port = servers::open_forwarding_port(node)?;
     }
@@ -248,6 +254,19 @@ fn is_comparable_across_nodes(event: &Event) -> bool {
         && !event.words.first().is_some_and(is_different)
 }
 
+/// These commands belong to no database, so a transaction refuses them even in an unsharded one.
+fn leave_out_queued_commands_for_all_shards(events: &mut Vec<Event>) {
+    let mut queues = [false; LANES];
+    events.retain(|Event { lane, words, .. }| {
+        let is =
+            |name: &str| words.first().is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+        if words.len() == 1 && (is("MULTI") || is("EXEC") || is("DISCARD")) {
+            queues[*lane] = is("MULTI");
+        }
+        !(queues[*lane] && (is("FUNCTION") || is("FLUSHALL")))
+    });
+}
+
 /// A run with the tier proves something only if commands have read values from it.
 fn check_storage(server: &Server) -> Result<()> {
     let info = server.try_connect()?.try_info("storage")?;
@@ -261,6 +280,7 @@ fn check_storage(server: &Server) -> Result<()> {
 struct Search<'s> {
     servers: &'s Servers,
     waivers: &'s Waivers,
+    has_several_shards: bool,
     generator: Generator,
     coverage: Coverage,
     /// Names of commands that differed, and how often.
@@ -274,6 +294,9 @@ impl Search<'_> {
         let lanes = if number & 2 == 0 { 1 } else { LANES };
         let mut events = self.generator.events(lanes, if lanes == 1 { SOLO } else { CROWD });
         events.retain(|event| self.servers.others.is_empty() || is_comparable_across_nodes(event));
+        if self.has_several_shards {
+            leave_out_queued_commands_for_all_shards(&mut events);
+        }
         let mut stage = Stage::open(self.servers, self.waivers, version, lanes, WAIT)?;
         self.generator.announce(&mut stage.coverage);
         let found = stage.play(&events);

@@ -5,14 +5,14 @@ use std::rc::Rc;
 
 use super::*;
 
-const MB: u64 = 1 << 20;
+pub(super) const MB: u64 = 1 << 20;
 
 fn slot(number: u16) -> Slot {
     Slot::new(number).unwrap()
 }
 
 /// Node `n` has the room `capacities[n]`, and the shards have room.
-fn weights(layout: &Layout, capacities: &[u64], bytes: impl Fn(u16) -> u64) -> Weights {
+pub(super) fn weights(layout: &Layout, capacities: &[u64], bytes: impl Fn(u16) -> u64) -> Weights {
     let source = |node: &Node| Source {
         slots: node.slots.clone(),
         kept_share: 0.0,
@@ -35,11 +35,11 @@ fn weighed(layout: &Layout, weights: &Weights, plan: impl Fn(&mut Draft)) -> Dra
     })
 }
 
-fn rebalanced(layout: &Layout, weights: &Weights) -> Draft {
+pub(super) fn rebalanced(layout: &Layout, weights: &Weights) -> Draft {
     weighed(layout, weights, |draft| _ = rebalance(draft))
 }
 
-fn megabytes(layout: &Layout, weights: &Weights) -> Vec<u64> {
+pub(super) fn megabytes(layout: &Layout, weights: &Weights) -> Vec<u64> {
     let bytes = |node: &Node| node.slots.iter().map(|it| weights.bytes[&it]).sum::<u64>();
     layout.owners().map(|node| (bytes(node) + MB / 2) / MB).collect()
 }

@@ -8,7 +8,7 @@ use super::*;
 const NODES: usize = 18;
 
 /// A shape, and the numbers of its nodes.
-type Wish = (Shape, Vec<usize>);
+pub(super) type Wish = (Shape, Vec<usize>);
 
 fn shapes() -> impl Strategy<Value = Shape> {
     (1..=4_usize, 0..=3_usize).prop_map(|(shards, replicas)| Shape { shards, replicas })
@@ -18,7 +18,7 @@ fn on_first_nodes(shape: Shape) -> Wish {
     (shape, (0..shape.nodes()).collect())
 }
 
-fn wishes() -> impl Strategy<Value = Wish> {
+pub(super) fn wishes() -> impl Strategy<Value = Wish> {
     let on_any_nodes = |shape: Shape| {
         (Just(shape), prop::sample::subsequence((0..NODES).collect::<Vec<_>>(), shape.nodes()))
     };
@@ -26,7 +26,7 @@ fn wishes() -> impl Strategy<Value = Wish> {
 }
 
 /// Lets the missing nodes join, and plans.
-fn steps_to(layout: &mut Layout, (shape, numbers): &Wish) -> Vec<Step> {
+pub(super) fn steps_to(layout: &mut Layout, (shape, numbers): &Wish) -> Vec<Step> {
     let wanted: Vec<NodeId> = numbers.iter().copied().map(id).collect();
     let zones: Vec<usize> = (0..NODES).map(|number| number % 3).collect();
     let mut new = with_nodes(Layout::default(), &zones).0.nodes;
@@ -37,7 +37,7 @@ fn steps_to(layout: &mut Layout, (shape, numbers): &Wish) -> Vec<Step> {
     planned(layout, |draft| reshape(draft, *shape, &leaving).unwrap()).steps
 }
 
-fn take_all(layout: &mut Layout, steps: &[Step], shape: Shape) {
+pub(super) fn take_all(layout: &mut Layout, steps: &[Step], shape: Shape) {
     for step in steps {
         if let Step::Detach(node) = step {
             let primary = layout.node(layout.node(*node).unwrap().primary().unwrap()).unwrap();

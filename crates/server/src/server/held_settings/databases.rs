@@ -7,13 +7,14 @@ use std::hash::{BuildHasher, RandomState};
 
 use larder_base::DatabaseSet;
 use larder_cluster::nodes_conf::NodesConf;
+use larder_engine::restrictions::Restriction;
 use larder_settings::map::ClusterId;
 use larder_settings::{Edit, Key, Kind, Map};
 use larder_store::DbIndex;
 
 use super::State;
 use crate::cluster::conf_file::ConfFile;
-use crate::cluster::databases::enact;
+use crate::cluster::{Request, slots};
 use crate::node::client_slots::Others;
 use crate::server::Server;
 use crate::system::clock::now;
@@ -96,6 +97,25 @@ fn install_over(
     enact(server, others, unsharded, closed);
 }
 
+/// Puts both sets in force. `states` are the workers in the exclusive section, and `None` before they serve.
+fn enact(
+    server: &Server,
+    states: Option<&mut Others<'_>>,
+    unsharded: DatabaseSet,
+    closed: DatabaseSet,
+) {
+    let engine = &server.node.engine;
+    *server.cluster.closed_databases.lock() = closed;
+    engine.restrictions.set(Restriction::ClosedDatabase, !closed.is_empty());
+    engine.restrictions.set(Restriction::Unsharded, !unsharded.is_empty());
+    if engine.keyspace.unsharded() != unsharded {
+        engine.keyspace.set_unsharded(unsharded);
+        states.into_iter().for_each(|states| slots::reroute_databases(server, states));
+        // The core records the list in nodes.conf.
+        server.cluster.send(Request::Look);
+    }
+}
+
 /// Forgets the list, because the node has left its cluster.
 pub fn discard(server: &Server) {
     server.node.exclusively_unless(&server.node.stopping, |others| {
@@ -106,7 +126,7 @@ pub fn discard(server: &Server) {
 /// The entry after SETTINGS CHANGE DATABASE `name` `word`.
 ///
 /// # Errors
-/// Why this node refuses the change.
+/// Why this node refuses the change. A reason that passes by itself begins with TRYAGAIN.
 pub fn edit(
     server: &Server,
     map: &Map,
@@ -150,7 +170,7 @@ fn check_support(server: &Server) -> Result<(), String> {
     }
     server.cluster.member_before_0_7(false).map_or(Ok(()), |id| {
         Err(format!(
-            "The node {id} is not known to run Larder 0.7, which unsharded databases need. Start, upgrade or remove it"
+            "TRYAGAIN The node {id} is not known to run Larder 0.7, which unsharded databases need. Start, upgrade or remove it"
         ))
     })
 }
@@ -163,7 +183,7 @@ fn check_places(server: &Server, db: u8, before: Mode) -> Result<(), String> {
         && table.imports.is_empty()
         && server.cluster.slot_jobs.check_idle().is_ok();
     if !is_settled {
-        return Err("Slots are moving. Try again when that has ended".to_owned());
+        return Err("TRYAGAIN Slots are moving, so no database can change its kind".to_owned());
     }
     if table.own_slots.len() == larder_base::Slot::COUNT {
         return Ok(());
@@ -176,7 +196,7 @@ fn check_places(server: &Server, db: u8, before: Mode) -> Result<(), String> {
     }
     server.held_settings().member_with_other_map(true).map_or(Ok(()), |id| {
         Err(format!(
-            "The node {} is not known to have closed database {db}. Try again when it answers",
+            "TRYAGAIN The node {} is not known to have closed database {db}",
             id.escape_ascii()
         ))
     })

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod copies;
+mod databases;
 mod faults;
 mod import;
 pub mod regions;
@@ -62,6 +63,7 @@ pub const EVENTS: &[Event] = &[
     event("cluster-fix", &[], cluster::fix),
     event("cluster-keepers", &[], cluster::keepers),
     event("cluster-no-loss", &[], cluster::no_loss),
+    event("cluster-database", &[], databases::change_kind),
     event("cluster-config", &[], cluster::config),
     event("cluster-rotate-password", &[&[USERS]], cluster::rotate_password),
     event("settings-while-down", &[], settings::change_while_down),
@@ -73,6 +75,7 @@ pub const EVENTS: &[Event] = &[
     Event { is_idle_with: ALWAYS, ..event("cluster-restore", &[], copies::restore) },
     Event { is_idle_with: ALWAYS, ..event("geo-create", &[&[REGIONS]], regions::create_again) },
     event("geo-add-region", &[&[REGIONS]], regions::add),
+    event("geo-change-prefixes", &[&[REGIONS]], regions::change_prefixes),
     event("geo-remove-region", &[&[REGIONS]], regions::remove),
     event("cut-region-link", &[&[REGIONS]], regions::cut),
     event("restart-region-empty", &[&[REGIONS]], regions::restart_empty),
