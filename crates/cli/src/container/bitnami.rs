@@ -4,6 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use larder_server::config::RawConfig;
+
 use super::environment::Environment;
 use crate::{complain, password_file};
 
@@ -13,15 +15,16 @@ const PRODUCTS: [&str; 2] = ["redis", "valkey"];
 const DEFAULT_PORT: &str = "6379";
 
 /// The variables whose value is that of an option.
-const OPTIONS: [(&str, &str); 7] = [
+const OPTIONS: [(&str, &str); 5] = [
     ("ACLFILE", "aclfile"),
     ("DATA_DIR", "dir"),
     ("IO_THREADS", "io-threads"),
     ("IO_THREADS_DO_READS", "io-threads-do-reads"),
     ("PORT_NUMBER", "port"),
-    ("REPLICA_IP", "replica-announce-ip"),
-    ("REPLICA_PORT", "replica-announce-port"),
 ];
+/// The same for a server with a replication mode.
+const REPLICATION_OPTIONS: [(&str, &str); 2] =
+    [("REPLICA_IP", "replica-announce-ip"), ("REPLICA_PORT", "replica-announce-port")];
 /// The same for a server with TLS.
 const TLS_OPTIONS: [(&str, &str); 6] = [
     ("TLS_CERT_FILE", "tls-cert-file"),
@@ -98,6 +101,15 @@ impl<'e> Translation<'e> {
         self.words.extend(values.iter().map(|&value| value.to_owned()));
     }
 
+    /// Adds an option with values from the variable `source`. The server's own error would name only the option.
+    fn add_from(&mut self, source: &str, option: &str, values: &[&str]) -> Result<(), String> {
+        let start = self.words.len();
+        self.add(option, values);
+        let added = self.words.get(start..).unwrap_or_default();
+        let checked = RawConfig::from_arguments(added).and_then(|raw| raw.parse());
+        checked.map(drop).map_err(|error| format!("{source} is not valid: {}", error.reason))
+    }
+
     /// The variable with one of these names after its prefix.
     fn find(&self, names: &[&str]) -> Result<Option<Variable<'e>>, String> {
         let all = PREFIXES
@@ -105,7 +117,8 @@ impl<'e> Translation<'e> {
             .rev()
             .flat_map(|it| names.iter().map(move |name| format!("{it}{name}")));
         for name in all {
-            if let Some(value) = self.environment.value(&name)? {
+            let value = self.environment.value(&name)?;
+            if let Some(value) = value.filter(|value| !is_service_link(&name, value)) {
                 return Ok(Some(Variable { name, value }));
             }
         }
@@ -138,7 +151,7 @@ impl<'e> Translation<'e> {
     fn add_options(&mut self, table: &[(&str, &str)]) -> Result<(), String> {
         for (name, option) in table {
             if let Some(variable) = self.find(&[name])? {
-                self.add(option, &[variable.value]);
+                self.add_from(&variable.name, option, &[variable.value])?;
             }
         }
         Ok(())
@@ -194,7 +207,7 @@ impl<'e> Translation<'e> {
         } else if let Some(policy) = self.find(&["RDB_POLICY"])? {
             // Compose's list form keeps the quotes of `NAME="900#1 300#10"`.
             let numbers = policy.value.split([' ', '#', '"']).filter(|it| !it.is_empty());
-            self.add("save", &numbers.collect::<Vec<_>>());
+            self.add_from(&policy.name, "save", &numbers.collect::<Vec<_>>())?;
         }
         Ok(())
     }
@@ -225,12 +238,13 @@ impl<'e> Translation<'e> {
     }
 
     fn add_replication(&mut self, names_primary: bool) -> Result<(), String> {
-        if let Some(password) = self.password(&["MASTER_PASSWORD", "PRIMARY_PASSWORD"])? {
-            self.add("masterauth", &[&password]);
-        }
         let Some(Variable { name, value }) = self.find(&["REPLICATION_MODE"])? else {
             return Ok(());
         };
+        self.add_options(&REPLICATION_OPTIONS)?;
+        if let Some(password) = self.password(&["MASTER_PASSWORD", "PRIMARY_PASSWORD"])? {
+            self.add("masterauth", &[&password]);
+        }
         match value.to_ascii_lowercase().as_str() {
             "master" | "primary" | "no" | "false" | "0" => return Ok(()),
             "slave" | "replica" if names_primary => return Ok(()),
@@ -246,17 +260,25 @@ impl<'e> Translation<'e> {
         let host = self.find(&["MASTER_HOST", "PRIMARY_HOST"])?;
         let host =
             host.ok_or_else(|| format!("{name} asks for a replica. Set REDIS_MASTER_HOST."))?;
-        let port = self.find(&["MASTER_PORT_NUMBER", "PRIMARY_PORT_NUMBER"])?;
-        self.add("replicaof", &[host.value, port.map_or(DEFAULT_PORT, |it| it.value)]);
-        Ok(())
+        match self.find(&["MASTER_PORT_NUMBER", "PRIMARY_PORT_NUMBER"])? {
+            Some(port) => {
+                let source = format!("{} or {}", host.name, port.name);
+                self.add_from(&source, "replicaof", &[host.value, port.value])
+            }
+            None => self.add_from(&host.name, "replicaof", &[host.value, DEFAULT_PORT]),
+        }
     }
 
     fn add_tls(&mut self) -> Result<(), String> {
         if self.switch("TLS_ENABLED")? != Some(true) {
             return Ok(());
         }
-        let port = self.find(&["TLS_PORT_NUMBER", "TLS_PORT"])?.map_or(DEFAULT_PORT, |it| it.value);
-        self.add("tls-port", &[port]);
+        let variable = self.find(&["TLS_PORT_NUMBER", "TLS_PORT"])?;
+        let port = variable.as_ref().map_or(DEFAULT_PORT, |it| it.value);
+        match variable {
+            Some(variable) => self.add_from(&variable.name, "tls-port", &[port])?,
+            None => self.add("tls-port", &[port]),
+        }
         // The plain port stays open if TLS has another number.
         if self.find(&["PORT_NUMBER"])?.map_or(DEFAULT_PORT, |it| it.value) == port {
             self.add("port", &["0"]);
@@ -269,6 +291,12 @@ impl<'e> Translation<'e> {
         }
         self.add_options(&TLS_OPTIONS)
     }
+}
+
+/// Kubernetes gives each pod a variable for each Service, such as `REDIS_REPLICA_PORT=tcp://10.0.0.1:6379` for `redis-replica`.
+fn is_service_link(name: &str, value: &str) -> bool {
+    name.ends_with("_PORT")
+        && ["tcp://", "udp://", "sctp://"].iter().any(|it| value.starts_with(it))
 }
 
 fn has_data(folder: &Path) -> bool {

@@ -48,7 +48,7 @@ fn variables_become_options() {
         ("REDIS_REPLICATION_MODE=leader", "must be master"),
         ("REDIS_REPLICATION_MODE=slave, REDIS_SENTINEL_HOST=a", "use a cluster"),
         ("ALLOW_EMPTY_PASSWORD=no", "Set REDIS_PASSWORD"),
-        ("REDIS_MASTER_PASSWORD_FILE=/missing", "missing or empty"),
+        ("REDIS_REPLICATION_MODE=slave, REDIS_MASTER_PASSWORD_FILE=/missing", "missing or empty"),
     ] {
         assert!(line(&root, variables, "").unwrap_err().contains(cure), "{variables}");
     }
@@ -76,5 +76,32 @@ fn mounted_files_are_read_unless_the_command_has_its_own() {
         let words = line(&root, "", "").unwrap();
         assert_eq!(words.trim_end_matches(" --daemonize no"), format!("--include /{file}"));
         assert_eq!(line(&root, "", "--include copy.conf").unwrap(), "");
+    }
+}
+
+#[test]
+fn the_variables_of_kubernetes_services_are_ignored() {
+    let root = Folder::new("bitnami-services");
+    let words = |variables| line(&root, variables, "--hz 11").unwrap();
+    for (plain, further) in [
+        ("", "REDIS_REPLICA_PORT=7000, REDIS_REPLICA_IP=a, REDIS_MASTER_PASSWORD=a"),
+        ("REDIS_REPLICATION_MODE=master", "REDIS_REPLICA_PORT=tcp://10.0.0.1:6379"),
+        ("REDIS_TLS_ENABLED=yes", "VALKEY_TLS_PORT=tcp://10.0.0.1:6380"),
+    ] {
+        assert_eq!(line(&root, &format!("{plain}, {further}"), "--hz 11").unwrap(), words(plain));
+    }
+    let announced = words("REDIS_REPLICATION_MODE=master, REDIS_REPLICA_PORT=7000");
+    assert!(announced.ends_with("--replica-announce-port 7000"), "{announced}");
+    assert_eq!(words("REDIS_PASSWORD=tcp://a"), "--requirepass tcp://a");
+}
+
+#[test]
+fn an_invalid_value_is_reported_with_its_variable() {
+    let root = Folder::new("bitnami-values");
+    let others = "REDIS_REPLICATION_MODE=slave, REDIS_MASTER_HOST=a, REDIS_TLS_ENABLED=yes";
+    assert!(line(&root, &format!("{others}, REDIS_PORT_NUMBER=0"), "").is_ok());
+    for name in ["PORT_NUMBER", "REPLICA_PORT", "MASTER_PORT_NUMBER", "TLS_PORT", "RDB_POLICY"] {
+        let error = line(&root, &format!("{others}, REDIS_{name}=x"), "").unwrap_err();
+        assert!(error.contains(&format!("REDIS_{name} is not valid")), "{error}");
     }
 }
