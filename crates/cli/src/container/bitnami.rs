@@ -2,6 +2,8 @@
 //! server. The container's own arguments come later and override them, so Bitnami's chart, which passes everything, loses nothing.
 
 use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 use larder_server::config::RawConfig;
@@ -15,9 +17,8 @@ const PRODUCTS: [&str; 2] = ["redis", "valkey"];
 const DEFAULT_PORT: &str = "6379";
 
 /// The variables whose value is that of an option.
-const OPTIONS: [(&str, &str); 5] = [
+const OPTIONS: [(&str, &str); 4] = [
     ("ACLFILE", "aclfile"),
-    ("DATA_DIR", "dir"),
     ("IO_THREADS", "io-threads"),
     ("IO_THREADS_DO_READS", "io-threads-do-reads"),
     ("PORT_NUMBER", "port"),
@@ -69,7 +70,13 @@ pub fn arguments(
         Some(file) => Some(PathBuf::from(file.value)),
         None => translation.mounted(&["mounted-etc/overrides.conf"]).filter(|_| !has_files),
     };
-    let names_folder = is_given("--dir") || translation.find(&["DATA_DIR"])?.is_some();
+    let folder = translation.find(&["DATA_DIR"])?;
+    let names_folder = is_given("--dir") || folder.is_some();
+    if let Some(Variable { name, value }) = folder.filter(|_| !is_given("--dir")) {
+        create_folder(&translation.inside(Path::new(value)))
+            .map_err(|error| format!("Can't create {value}, which {name} names: {error}"))?;
+        translation.add("dir", &[value]);
+    }
     if let Some(volume) = translation.volume() {
         translation.refuse_cluster()?;
         if !names_folder {
@@ -157,6 +164,10 @@ impl<'e> Translation<'e> {
         Ok(())
     }
 
+    fn inside(&self, path: &Path) -> PathBuf {
+        path.strip_prefix("/").map_or_else(|_| path.to_owned(), |rest| self.root.join(rest))
+    }
+
     /// The first of these files that exists in the folder of either server.
     fn mounted(&self, files: &[&str]) -> Option<PathBuf> {
         let folders = PRODUCTS.map(|product| self.root.join("opt/bitnami").join(product));
@@ -167,7 +178,7 @@ impl<'e> Translation<'e> {
     /// The data folder that has files, or else the one that lies on a volume.
     fn volume(&self) -> Option<PathBuf> {
         let folders = PRODUCTS.map(|product| Path::new("/bitnami").join(product).join("data"));
-        let inside = |folder: &PathBuf| self.root.join(folder.strip_prefix("/").unwrap_or(folder));
+        let inside = |folder: &PathBuf| self.inside(folder);
         let mounts = fs::read_to_string(self.root.join("proc/self/mountinfo")).unwrap_or_default();
         let places = || mounts.lines().filter_map(|line| line.split(' ').nth(4));
         let is_mounted =
@@ -183,7 +194,7 @@ impl<'e> Translation<'e> {
                 "/data has data, and Bitnami's folder {name} is in use too. Choose one of them with REDIS_DATA_DIR."
             ));
         }
-        fs::create_dir_all(volume).map_err(|error| format!("Can't create {name}: {error}"))?;
+        create_folder(volume).map_err(|error| format!("Can't create {name}: {error}"))?;
         self.add("dir", &[&name]);
         Ok(())
     }
@@ -297,6 +308,18 @@ impl<'e> Translation<'e> {
 fn is_service_link(name: &str, value: &str) -> bool {
     name.ends_with("_PORT")
         && ["tcp://", "udp://", "sctp://"].iter().any(|it| value.starts_with(it))
+}
+
+/// Each new folder gets the owner of its parent. The server then runs as the volume's owner, who may be the only user to enter it.
+fn create_folder(folder: &Path) -> io::Result<()> {
+    let folder = std::path::absolute(folder)?;
+    let Some(parent) = folder.parent().filter(|_| !folder.is_dir()) else { return Ok(()) };
+    create_folder(parent)?;
+    fs::create_dir_all(&folder)?;
+    let owner = parent.metadata()?;
+    // Only root may give a folder away, and any other user runs the server itself.
+    let _ = chown(&folder, Some(owner.uid()), Some(owner.gid()));
+    Ok(())
 }
 
 fn has_data(folder: &Path) -> bool {

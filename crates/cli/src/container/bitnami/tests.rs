@@ -64,7 +64,7 @@ fn the_volume_is_used_if_it_is_mounted_or_has_data() {
     assert!(line(&root, "REDIS_NODES=a", "").unwrap_err().contains("--cluster-enabled"));
     create(&root, "data/dump.rdb", "");
     assert!(line(&root, "", "").unwrap_err().contains("REDIS_DATA_DIR"));
-    assert_eq!(line(&root, "REDIS_DATA_DIR=/data", "").unwrap(), "--appendonly yes --dir /data");
+    assert_eq!(line(&root, "REDIS_DATA_DIR=/data", "").unwrap(), "--dir /data --appendonly yes");
 }
 
 #[test]
@@ -104,4 +104,18 @@ fn an_invalid_value_is_reported_with_its_variable() {
         let error = line(&root, &format!("{others}, REDIS_{name}=x"), "").unwrap_err();
         assert!(error.contains(&format!("REDIS_{name} is not valid")), "{error}");
     }
+}
+
+#[test]
+fn a_missing_data_folder_is_created_for_the_owner_of_its_parent() {
+    let root = Folder::new("bitnami-folder");
+    create(&root, "volume/file", "");
+    let _ = chown(root.path("volume"), Some(1001), None);
+    assert!(
+        line(&root, "REDIS_DATA_DIR=/volume/a/b", "").unwrap().starts_with("--dir /volume/a/b")
+    );
+    let owner = |name| root.path(name).metadata().unwrap().uid();
+    assert_eq!(owner("volume/a/b"), owner("volume"));
+    let error = line(&root, "REDIS_DATA_DIR=/volume/file/a", "").unwrap_err();
+    assert!(error.contains("which REDIS_DATA_DIR names"), "{error}");
 }
