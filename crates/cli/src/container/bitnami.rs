@@ -50,6 +50,22 @@ struct Variable<'e> {
     value: &'e str,
 }
 
+/// A line of `/proc/self/mountinfo`.
+struct Mount {
+    /// The path within the mounted file system.
+    source: String,
+    place: String,
+}
+
+impl Mount {
+    /// Docker, podman and containerd name an anonymous volume with 64 hexadecimal digits.
+    fn is_anonymous(&self) -> bool {
+        let Some((_, rest)) = self.source.rsplit_once("/volumes/") else { return false };
+        let name = rest.strip_suffix("/_data").unwrap_or(rest);
+        name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+    }
+}
+
 /// The arguments that come before the container's own, which are `given`.
 ///
 /// # Errors
@@ -175,23 +191,47 @@ impl<'e> Translation<'e> {
         paths.find(|path| path.is_file())
     }
 
+    fn mounts(&self) -> Vec<Mount> {
+        let text = fs::read_to_string(self.root.join("proc/self/mountinfo")).unwrap_or_default();
+        let mount = |line: &str| {
+            let mut fields = line.split(' ').skip(3).map(str::to_owned);
+            Some(Mount { source: fields.next()?, place: fields.next()? })
+        };
+        text.lines().filter_map(mount).collect()
+    }
+
+    /// Whether the user has mounted something at `/data`. The image's `VOLUME` makes it a mount in any case.
+    fn user_mounts_data(&self) -> bool {
+        self.mounts().iter().any(|it| it.place == "/data" && !it.is_anonymous())
+    }
+
     /// The data folder that has files, or else the one that lies on a volume.
     fn volume(&self) -> Option<PathBuf> {
         let folders = PRODUCTS.map(|product| Path::new("/bitnami").join(product).join("data"));
         let inside = |folder: &PathBuf| self.inside(folder);
-        let mounts = fs::read_to_string(self.root.join("proc/self/mountinfo")).unwrap_or_default();
-        let places = || mounts.lines().filter_map(|line| line.split(' ').nth(4));
-        let is_mounted =
-            |folder: &&PathBuf| places().any(|place| place != "/" && folder.starts_with(place));
+        let mounts = self.mounts();
+        let is_mounted = |folder: &&PathBuf| {
+            mounts.iter().any(|it| it.place != "/" && folder.starts_with(&it.place))
+        };
         let filled = folders.iter().find(|folder| has_data(&inside(folder)));
         filled.or_else(|| folders.iter().find(is_mounted)).map(inside)
     }
 
     fn use_volume(&mut self, volume: &Path) -> Result<(), String> {
         let name = volume.to_string_lossy();
-        if has_data(&self.root.join("data")) {
-            return Err(format!(
-                "/data has data, and Bitnami's folder {name} is in use too. Choose one of them with REDIS_DATA_DIR."
+        let other = self.root.join("data");
+        if has_data(&other) {
+            // /data is the working directory, so `redis-cli --rdb` leaves its file there. Only a server writes an AOF.
+            let is_stray = !self.user_mounts_data() && !has_file(&other, is_aof);
+            // The volume of a pure cache stays empty.
+            let is_in_use = has_data(volume) || self.switch("AOF_ENABLED")? == Some(false);
+            if !(is_stray && is_in_use) {
+                return Err(format!(
+                    "/data has data, and Bitnami's folder {name} is in use too. Choose one of them with REDIS_DATA_DIR."
+                ));
+            }
+            complain(&format!(
+                "The data folder is {name}, so the RDB file in /data is not loaded. To load it instead, set REDIS_DATA_DIR=/data."
             ));
         }
         create_folder(volume).map_err(|error| format!("Can't create {name}: {error}"))?;
@@ -323,9 +363,16 @@ fn create_folder(folder: &Path) -> io::Result<()> {
 }
 
 fn has_data(folder: &Path) -> bool {
-    let is_data = |name: &str| name.ends_with(".rdb") || name.starts_with("appendonly");
+    has_file(folder, |name| name.ends_with(".rdb") || is_aof(name))
+}
+
+fn is_aof(name: &str) -> bool {
+    name.starts_with("appendonly")
+}
+
+fn has_file(folder: &Path, is_wanted: fn(&str) -> bool) -> bool {
     let mut entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    entries.any(|entry| is_data(&entry.file_name().to_string_lossy()))
+    entries.any(|entry| is_wanted(&entry.file_name().to_string_lossy()))
 }
 
 #[cfg(test)]

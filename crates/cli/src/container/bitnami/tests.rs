@@ -62,7 +62,7 @@ fn the_volume_is_used_if_it_is_mounted_or_has_data() {
     create(&root, "bitnami/valkey/data/dump.rdb", "");
     assert_eq!(line(&root, "", "").unwrap(), "--dir /bitnami/valkey/data --appendonly yes");
     assert!(line(&root, "REDIS_NODES=a", "").unwrap_err().contains("--cluster-enabled"));
-    create(&root, "data/dump.rdb", "");
+    create(&root, "data/appendonly.aof", "");
     assert!(line(&root, "", "").unwrap_err().contains("REDIS_DATA_DIR"));
     assert_eq!(line(&root, "REDIS_DATA_DIR=/data", "").unwrap(), "--dir /data --appendonly yes");
 }
@@ -118,4 +118,28 @@ fn a_missing_data_folder_is_created_for_the_owner_of_its_parent() {
     assert_eq!(owner("volume/a/b"), owner("volume"));
     let error = line(&root, "REDIS_DATA_DIR=/volume/file/a", "").unwrap_err();
     assert!(error.contains("which REDIS_DATA_DIR names"), "{error}");
+}
+
+/// Mounts Bitnami's volume if `has_volume`, and the volume `name` at `/data`.
+fn mount(root: &Folder, has_volume: bool, name: &str) {
+    let volume = if has_volume { "3 1 0:2 /a /bitnami rw\n" } else { "" };
+    let text = format!("2 1 0:2 /var/lib/docker/volumes/{name}/_data /data rw\n{volume}");
+    create(root, "proc/self/mountinfo", &text);
+}
+
+#[test]
+fn a_snapshot_in_the_working_directory_does_not_prevent_a_restart() {
+    let root = Folder::new("bitnami-stray");
+    let starts = |variables| match line(&root, variables, "") {
+        Ok(words) => words.starts_with("--dir /bitnami/redis/data"),
+        Err(error) => !error.contains("Choose one of them"),
+    };
+    mount(&root, true, &"0f".repeat(32));
+    create(&root, "data/dump.rdb", "");
+    assert!(!starts(""), "the snapshot may be the only data");
+    assert!(starts("REDIS_AOF_ENABLED=no"));
+    create(&root, "bitnami/redis/data/appendonlydir/appendonly.aof.manifest", "");
+    assert!(starts(""));
+    mount(&root, true, "named");
+    assert!(!starts(""));
 }
