@@ -36,6 +36,31 @@ const TLS_OPTIONS: [(&str, &str); 6] = [
     ("TLS_DH_PARAMS_FILE", "tls-dh-params-file"),
 ];
 
+/// The variables that have an effect and are in none of those tables, apart from `DATA_DIR`.
+const OTHER_SETTINGS: [&str; 21] = [
+    "ALLOW_REMOTE_CONNECTIONS",
+    "AOF_ENABLED",
+    "DISABLE_COMMANDS",
+    "MASTER_HOST",
+    "MASTER_PASSWORD",
+    "MASTER_PASSWORD_FILE",
+    "MASTER_PORT_NUMBER",
+    "OVERRIDES_FILE",
+    "PASSWORD",
+    "PASSWORD_FILE",
+    "PRIMARY_HOST",
+    "PRIMARY_PASSWORD",
+    "PRIMARY_PASSWORD_FILE",
+    "PRIMARY_PORT_NUMBER",
+    "RDB_POLICY",
+    "RDB_POLICY_DISABLED",
+    "REPLICATION_MODE",
+    "TLS_AUTH_CLIENTS",
+    "TLS_ENABLED",
+    "TLS_PORT",
+    "TLS_PORT_NUMBER",
+];
+
 /// The arguments so far, and where they come from.
 struct Translation<'e> {
     environment: &'e Environment,
@@ -79,9 +104,10 @@ pub fn arguments(
     let is_given = |option| given.iter().any(|word| word.split(' ').next() == Some(option));
     // The chart mounts its files at the same place, and includes copies of them itself.
     let has_files = is_given("--include") || given.first().is_some_and(|it| !it.starts_with('-'));
-    let whole_file = translation.mounted(&["mounted-etc/redis.conf", "mounted-etc/valkey.conf"]);
+    // Bitnami's image takes a file in `mounted-etc` as it is, and writes the variables into one in `etc`.
+    let final_file = translation.mounted(&["mounted-etc/redis.conf", "mounted-etc/valkey.conf"]);
     let whole_file =
-        whole_file.or_else(|| translation.mounted(&["etc/redis.conf", "etc/valkey.conf"]));
+        final_file.clone().or_else(|| translation.mounted(&["etc/redis.conf", "etc/valkey.conf"]));
     let overrides = match translation.find(&["OVERRIDES_FILE"])? {
         Some(file) => Some(PathBuf::from(file.value)),
         None => translation.mounted(&["mounted-etc/overrides.conf"]).filter(|_| !has_files),
@@ -106,6 +132,16 @@ pub fn arguments(
         translation.add("include", &[&file.to_string_lossy()]);
         // Bitnami's scripts keep the server in the foreground, whatever the file says.
         translation.add("daemonize", &["no"]);
+    }
+    if let Some(file) = final_file.filter(|_| !is_given("--include")) {
+        let ignored = ignored_variables(environment).join(", ");
+        if !ignored.is_empty() {
+            complain(&format!(
+                "{} is mounted, so these variables are ignored, as in Bitnami's image: {ignored}",
+                file.display()
+            ));
+        }
+        return Ok(translation.words);
     }
     translation.add_options(&OPTIONS)?;
     translation.add_persistence()?;
@@ -342,6 +378,17 @@ impl<'e> Translation<'e> {
         }
         self.add_options(&TLS_OPTIONS)
     }
+}
+
+/// The variables that are set, and that a file in `mounted-etc` replaces.
+fn ignored_variables(environment: &Environment) -> Vec<String> {
+    let tables = OPTIONS.iter().chain(&REPLICATION_OPTIONS).chain(&TLS_OPTIONS);
+    let names = tables.map(|(name, _)| name).chain(&OTHER_SETTINGS);
+    let names = names.flat_map(|name| PREFIXES.map(|prefix| format!("{prefix}{name}")));
+    let is_set = |name: &String| {
+        environment.value(name).is_ok_and(|it| it.is_some_and(|it| !is_service_link(name, it)))
+    };
+    names.filter(is_set).collect()
 }
 
 /// Kubernetes gives each pod a variable for each Service, such as `REDIS_REPLICA_PORT=tcp://10.0.0.1:6379` for `redis-replica`.

@@ -5,10 +5,15 @@ use larder_testing::Folder;
 
 use super::*;
 
-/// The arguments as one line, which the server must accept. Commas separate the variables.
-fn line(root: &Folder, variables: &str, given: &str) -> Result<String, String> {
+/// Commas separate the variables.
+fn environment(variables: &str) -> Environment {
     let pairs = variables.split(", ").filter_map(|it| it.split_once('='));
-    let environment = Environment::new(pairs.map(|(name, value)| (name.into(), value.into())));
+    Environment::new(pairs.map(|(name, value)| (name.into(), value.into())))
+}
+
+/// The arguments as one line, which the server must accept.
+fn line(root: &Folder, variables: &str, given: &str) -> Result<String, String> {
+    let environment = environment(variables);
     let given: Vec<String> = given.split_whitespace().map(str::to_owned).collect();
     let words = arguments(&environment, &root.0, &given)?;
     RawConfig::from_arguments(&words).unwrap().parse().unwrap();
@@ -142,4 +147,23 @@ fn a_snapshot_in_the_working_directory_does_not_prevent_a_restart() {
     assert!(starts(""));
     mount(&root, true, "named");
     assert!(!starts(""));
+}
+
+#[test]
+fn a_file_in_mounted_etc_replaces_the_variables() {
+    let root = Folder::new("bitnami-final-file");
+    mount(&root, true, "named");
+    let variables = "REDIS_AOF_ENABLED=yes, REDIS_PORT_NUMBER=7000, VALKEY_PASSWORD=a";
+    create(&root, "opt/bitnami/redis/etc/redis.conf", "appendonly no\n");
+    let words = line(&root, variables, "").unwrap();
+    assert!(words.ends_with("--port 7000 --appendonly yes --requirepass a"), "{words}");
+    let file = "opt/bitnami/redis/mounted-etc/redis.conf";
+    create(&root, file, "appendonly no\n");
+    let folder = "--dir /bitnami/redis/data";
+    let expected = format!("{folder} --include /{file} --daemonize no");
+    assert_eq!(line(&root, variables, "").unwrap(), expected);
+    assert_eq!(line(&root, variables, file).unwrap(), folder);
+    let ignored =
+        ignored_variables(&environment(&format!("{variables}, REDIS_TLS_PORT=tcp://a:1")));
+    assert_eq!(ignored, ["REDIS_PORT_NUMBER", "REDIS_AOF_ENABLED", "VALKEY_PASSWORD"]);
 }
