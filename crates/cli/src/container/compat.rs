@@ -10,6 +10,7 @@ use larder_server::config::RawConfig;
 
 use super::bitnami;
 use super::environment::Environment;
+use crate::complain;
 use crate::memcached::user;
 
 /// Only that tag sets this variable.
@@ -64,6 +65,26 @@ impl Variables {
         }
         let before = bitnami::arguments(&environment, Path::new("/"), &[args, &after].concat())?;
         Ok(Variables { before, after })
+    }
+}
+
+/// In that tag, warns if the data folder has an AOF that the server will not load. Mounting a file without `appendonly yes` is
+/// enough for that, because the file replaces Bitnami's default.
+pub fn warn_of_unread_aof(raw: &RawConfig) {
+    if !Environment::of_process().is_on(SWITCH) {
+        return;
+    }
+    let Some(config) = raw.parse().ok().filter(|config| !config.appendonly) else { return };
+    let folder = Path::new(&config.dir);
+    let manifest = format!("{}/{}.manifest", config.appenddirname, config.appendfilename);
+    // Redis before 7.0 writes a single file.
+    let files = [folder.join(manifest), folder.join(&config.appendfilename)];
+    if files.iter().any(|file| file.is_file()) {
+        complain(&format!(
+            "WARNING: {} has an AOF, which is not loaded because appendonly is off. If it has your data, stop the server and set \
+             appendonly yes. Otherwise delete it, because a later start with appendonly yes would load it instead of newer data.",
+            config.dir
+        ));
     }
 }
 

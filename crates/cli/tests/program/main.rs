@@ -22,6 +22,7 @@ mod cli;
 mod cli_scripts;
 mod cluster;
 mod cluster_scripts;
+mod compat_image;
 mod complete_copies;
 mod complete_files;
 mod databases;
