@@ -239,6 +239,9 @@ def bitnami_compose(podman: Podman) -> None:
             server = Container(podman, COMPAT, [], [f"--volume={volume}", f"--user={user}", "--env=ALLOW_EMPTY_PASSWORD=yes"]).ready()
             assert server.ask(request) == reply, volume
             podman.must("rm", "--force", "--volumes", "--time=0", server.name)
+    for command, variable in ([], "ALLOW_EMPTY_PASSWORD=yes"), (["/run.sh", "--hz", "11"], "REDIS_PASSWORD=null"):
+        server = Container(podman, COMPAT, command, [f"--env={variable}"]).ready()
+        assert server.run("redis-cli", "config", "get", "appendonly") == (0, "appendonly\nyes")
     files = podman.volume(0)
     (files / "overrides.conf").write_text("maxmemory 64mb\n")
     server = Container(podman, COMPAT, ["/run.sh"], [f"--volume={files}:/opt/bitnami/redis/mounted-etc:ro", "--env=REDIS_PASSWORD=null"]).ready()

@@ -61,6 +61,23 @@ const OTHER_SETTINGS: [&str; 21] = [
     "TLS_PORT_NUMBER",
 ];
 
+/// Only Bitnami's image has these variables. Applications share the others, and the values that mean "off", through `.env` files.
+const MARKERS: [&str; 11] = [
+    "ACLFILE",
+    "AOF_ENABLED",
+    "DATA_DIR",
+    "DISABLE_COMMANDS",
+    "IO_THREADS",
+    "OVERRIDES_FILE",
+    "PORT_NUMBER",
+    "RDB_POLICY",
+    "RDB_POLICY_DISABLED",
+    "REPLICATION_MODE",
+    "TLS_ENABLED",
+];
+/// The entry point sets this variable when it runs as Bitnami's `run.sh`.
+const RUN_SCRIPT: &str = "LARDER_BITNAMI_COMMAND";
+
 /// The arguments so far, and where they come from.
 struct Translation<'e> {
     environment: &'e Environment,
@@ -91,15 +108,17 @@ impl Mount {
     }
 }
 
-/// The arguments that come before the container's own, which are `given`.
+/// The arguments that come before the container's own, which are those of its `command` and the `flags` from variables.
 ///
 /// # Errors
 /// The variables are incomplete or ask for something that Larder lacks, or a file cannot be used.
 pub fn arguments(
     environment: &Environment,
     root: &Path,
-    given: &[String],
+    command: &[String],
+    flags: &[String],
 ) -> Result<Vec<String>, String> {
+    let given = [command, flags].concat();
     let mut translation = Translation { environment, root, words: Vec::new() };
     let is_given = |option| given.iter().any(|word| word.split(' ').next() == Some(option));
     // The chart mounts its files at the same place, and includes copies of them itself.
@@ -119,14 +138,20 @@ pub fn arguments(
             .map_err(|error| format!("Can't create {value}, which {name} names: {error}"))?;
         translation.add("dir", &[value]);
     }
-    if let Some(volume) = translation.volume() {
+    let volume = translation.volume();
+    if let Some(volume) = &volume {
         translation.refuse_cluster()?;
         if !names_folder {
-            translation.use_volume(&volume)?;
+            translation.use_volume(volume)?;
         }
-        if whole_file.is_none() && !has_files {
-            translation.add("appendonly", &["yes"]);
-        }
+    }
+    let is_script = environment.is_on(RUN_SCRIPT);
+    let is_bitnami = volume.is_some()
+        || is_script
+        || overrides.is_some()
+        || translation.has_markers(command.is_empty())?;
+    if is_bitnami && whole_file.is_none() && !has_files {
+        translation.add("appendonly", &["yes"]);
     }
     if let Some(file) = whole_file.as_ref().filter(|_| !has_files) {
         translation.add("include", &[&file.to_string_lossy()]);
@@ -273,6 +298,20 @@ impl<'e> Translation<'e> {
         create_folder(volume).map_err(|error| format!("Can't create {name}: {error}"))?;
         self.add("dir", &[&name]);
         Ok(())
+    }
+
+    /// Whether the variables show that the container was written for Bitnami's image.
+    fn has_markers(&self, is_default_command: bool) -> Result<bool, String> {
+        for name in MARKERS {
+            if self.switch(name)? == Some(true) {
+                return Ok(true);
+            }
+        }
+        // These two are often copied into set-ups for the official images, which ignore them. Such a set-up keeps its data in
+        // /data, or has options in its command.
+        let is_hinted = self.environment.switch("ALLOW_EMPTY_PASSWORD").is_some()
+            || self.switch("AOF_ENABLED")?.is_some();
+        Ok(is_hinted && is_default_command && !self.user_mounts_data())
     }
 
     /// Applications have variables of this name too, so it counts only beside Bitnami's volume.

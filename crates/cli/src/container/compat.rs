@@ -63,7 +63,7 @@ impl Variables {
             let value = environment.value(name)?.unwrap_or_default();
             after.extend(value.split_whitespace().map(str::to_owned));
         }
-        let before = bitnami::arguments(&environment, Path::new("/"), &[args, &after].concat())?;
+        let before = bitnami::arguments(&environment, Path::new("/"), args, &after)?;
         Ok(Variables { before, after })
     }
 }

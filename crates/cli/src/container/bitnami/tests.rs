@@ -5,6 +5,8 @@ use larder_testing::Folder;
 
 use super::*;
 
+const DEFAULTS: &str = "--appendonly yes";
+
 /// Commas separate the variables.
 fn environment(variables: &str) -> Environment {
     let pairs = variables.split(", ").filter_map(|it| it.split_once('='));
@@ -15,7 +17,7 @@ fn environment(variables: &str) -> Environment {
 fn line(root: &Folder, variables: &str, given: &str) -> Result<String, String> {
     let environment = environment(variables);
     let given: Vec<String> = given.split_whitespace().map(str::to_owned).collect();
-    let words = arguments(&environment, &root.0, &given)?;
+    let words = arguments(&environment, &root.0, &given, &[])?;
     RawConfig::from_arguments(&words).unwrap().parse().unwrap();
     Ok(words.join(" ").replace(root.0.to_str().unwrap(), ""))
 }
@@ -46,7 +48,8 @@ fn variables_become_options() {
         ),
         ("REDIS_TLS_ENABLED=yes, REDIS_TLS_PORT_NUMBER=6380", "--tls-port 6380"),
     ] {
-        assert_eq!(line(&root, variables, "").unwrap(), expected, "{variables}");
+        let words = line(&root, variables, "").unwrap();
+        assert_eq!(words.trim_start_matches(DEFAULTS).trim_start(), expected, "{variables}");
     }
     for (variables, cure) in [
         ("REDIS_REPLICATION_MODE=slave", "Set REDIS_MASTER_HOST"),
@@ -79,7 +82,11 @@ fn mounted_files_are_read_unless_the_command_has_its_own() {
         let file = format!("opt/bitnami/redis/mounted-etc/{name}");
         create(&root, &file, "hz 11\n");
         let words = line(&root, "", "").unwrap();
-        assert_eq!(words.trim_end_matches(" --daemonize no"), format!("--include /{file}"));
+        let expected = match name {
+            "redis.conf" => format!("--include /{file} --daemonize no"),
+            _ => format!("{DEFAULTS} --include /{file}"),
+        };
+        assert_eq!(words, expected);
         assert_eq!(line(&root, "", "--include copy.conf").unwrap(), "");
     }
 }
@@ -166,4 +173,36 @@ fn a_file_in_mounted_etc_replaces_the_variables() {
     let ignored =
         ignored_variables(&environment(&format!("{variables}, REDIS_TLS_PORT=tcp://a:1")));
     assert_eq!(ignored, ["REDIS_PORT_NUMBER", "REDIS_AOF_ENABLED", "VALKEY_PASSWORD"]);
+}
+
+/// The options `appendonly` and `save` that the variables and the command lead to.
+fn persistence(root: &Folder, variables: &str, command: &str) -> (bool, bool) {
+    let command: Vec<String> = command.split_whitespace().map(str::to_owned).collect();
+    let words = arguments(&environment(variables), &root.0, &command, &[]).unwrap();
+    let config = RawConfig::from_arguments(&[words, command].concat()).unwrap().parse().unwrap();
+    (config.appendonly, !config.save.is_empty())
+}
+
+#[test]
+fn only_a_container_for_bitnamis_image_has_the_aof_on_without_a_volume() {
+    let root = Folder::new("bitnami-markers");
+    let anonymous = "0f".repeat(32);
+    for (variables, command, data, has_aof) in [
+        ("REDIS_REPLICATION_MODE=master, REDIS_PASSWORD=a", "", &*anonymous, true),
+        ("VALKEY_REPLICATION_MODE=replica, VALKEY_PRIMARY_HOST=a", "--hz 11", "named", true),
+        ("ALLOW_EMPTY_PASSWORD=yes", "", &anonymous, true),
+        ("LARDER_BITNAMI_COMMAND=yes, REDIS_PASSWORD=a", "--hz 11", &anonymous, true),
+        ("REDIS_REPLICATION_MODE=master, REDIS_AOF_ENABLED=no", "", &anonymous, false),
+        ("ALLOW_EMPTY_PASSWORD=yes", "", "named", false),
+        ("ALLOW_EMPTY_PASSWORD=yes", "--hz 11", &anonymous, false),
+        ("REDIS_PASSWORD=a, REDIS_TLS_ENABLED=false, REDIS_MASTER_HOST=a", "", &anonymous, false),
+        ("", "", &anonymous, false),
+    ] {
+        mount(&root, false, data);
+        assert_eq!(
+            persistence(&root, variables, command).0,
+            has_aof,
+            "{variables} {command} {data}"
+        );
+    }
 }
