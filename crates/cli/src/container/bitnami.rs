@@ -152,6 +152,10 @@ pub fn arguments(
         || translation.has_markers(command.is_empty())?;
     if is_bitnami && whole_file.is_none() && !has_files {
         translation.add("appendonly", &["yes"]);
+        // A command with `redis-server` bypasses Bitnami's configuration, and may rely on the server's own save points.
+        if is_script || command.is_empty() {
+            translation.add("save", &[""]);
+        }
     }
     if let Some(file) = whole_file.as_ref().filter(|_| !has_files) {
         translation.add("include", &[&file.to_string_lossy()]);
@@ -328,12 +332,12 @@ impl<'e> Translation<'e> {
         if let Some(is_on) = self.switch("AOF_ENABLED")? {
             self.add("appendonly", &[if is_on { "yes" } else { "no" }]);
         }
-        if self.switch("RDB_POLICY_DISABLED")? == Some(true) {
-            self.add("save", &[""]);
-        } else if let Some(policy) = self.find(&["RDB_POLICY"])? {
+        if let Some(policy) = self.find(&["RDB_POLICY"])? {
             // Compose's list form keeps the quotes of `NAME="900#1 300#10"`.
             let numbers = policy.value.split([' ', '#', '"']).filter(|it| !it.is_empty());
             self.add_from(&policy.name, "save", &numbers.collect::<Vec<_>>())?;
+        } else if self.switch("RDB_POLICY_DISABLED")? == Some(true) {
+            self.add("save", &[""]);
         }
         Ok(())
     }

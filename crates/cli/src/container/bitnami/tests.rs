@@ -5,7 +5,7 @@ use larder_testing::Folder;
 
 use super::*;
 
-const DEFAULTS: &str = "--appendonly yes";
+const DEFAULTS: &str = "--appendonly yes --save ";
 
 /// Commas separate the variables.
 fn environment(variables: &str) -> Environment {
@@ -35,7 +35,7 @@ fn variables_become_options() {
         ("REDIS_PASSWORD=null, REDIS_NODES=a", ""),
         ("REDIS_PASSWORD=a, VALKEY_PASSWORD=b", "--requirepass b"),
         ("REDIS_AOF_ENABLED=no, REDIS_RDB_POLICY=9#1 3#10", "--appendonly no --save 9 1 3 10"),
-        ("REDIS_RDB_POLICY=9#1, REDIS_RDB_POLICY_DISABLED=yes", "--save "),
+        ("REDIS_RDB_POLICY=9#1, REDIS_RDB_POLICY_DISABLED=yes", "--save 9 1"),
         ("REDIS_DISABLE_COMMANDS=KEYS,SORT", "--rename-command KEYS  --rename-command SORT "),
         ("REDIS_ALLOW_REMOTE_CONNECTIONS=no", "--bind 127.0.0.1 -::1"),
         (
@@ -66,13 +66,13 @@ fn variables_become_options() {
 fn the_volume_is_used_if_it_is_mounted_or_has_data() {
     let root = Folder::new("bitnami-volume");
     create(&root, "proc/self/mountinfo", "1 0 0:1 / / rw\n2 1 0:2 /a /bitnami rw\n");
-    assert_eq!(line(&root, "", "").unwrap(), "--dir /bitnami/redis/data --appendonly yes");
+    assert_eq!(line(&root, "", "").unwrap(), format!("--dir /bitnami/redis/data {DEFAULTS}"));
     create(&root, "bitnami/valkey/data/dump.rdb", "");
-    assert_eq!(line(&root, "", "").unwrap(), "--dir /bitnami/valkey/data --appendonly yes");
+    assert_eq!(line(&root, "", "").unwrap(), format!("--dir /bitnami/valkey/data {DEFAULTS}"));
     assert!(line(&root, "REDIS_NODES=a", "").unwrap_err().contains("--cluster-enabled"));
     create(&root, "data/appendonly.aof", "");
     assert!(line(&root, "", "").unwrap_err().contains("REDIS_DATA_DIR"));
-    assert_eq!(line(&root, "REDIS_DATA_DIR=/data", "").unwrap(), "--dir /data --appendonly yes");
+    assert_eq!(line(&root, "REDIS_DATA_DIR=/data", "").unwrap(), format!("--dir /data {DEFAULTS}"));
 }
 
 #[test]
@@ -204,5 +204,24 @@ fn only_a_container_for_bitnamis_image_has_the_aof_on_without_a_volume() {
             has_aof,
             "{variables} {command} {data}"
         );
+    }
+}
+
+#[test]
+fn bitnamis_default_has_no_save_points() {
+    let root = Folder::new("bitnami-save");
+    mount(&root, false, "named");
+    assert_eq!(persistence(&root, "REDIS_AOF_ENABLED=no", ""), (false, true));
+    mount(&root, true, "named");
+    for (variables, command, expected) in [
+        ("", "", (true, false)),
+        ("REDIS_AOF_ENABLED=no", "", (false, false)),
+        ("REDIS_AOF_ENABLED=no, REDIS_RDB_POLICY=9#1", "", (false, true)),
+        ("LARDER_BITNAMI_COMMAND=yes", "--appendonly no", (false, false)),
+        ("LARDER_BITNAMI_COMMAND=yes", "--save 9 1", (true, true)),
+        ("", "--appendonly no", (false, true)),
+        ("REDIS_RDB_POLICY_DISABLED=yes", "--appendonly no", (false, false)),
+    ] {
+        assert_eq!(persistence(&root, variables, command), expected, "{variables} {command}");
     }
 }
