@@ -108,12 +108,12 @@ fn serve(
     status_if_port_taken: u8,
 ) -> ExitCode {
     let args: Result<Vec<String>, _> = args.into_iter().map(OsString::into_string).collect();
-    let Ok(args) = args else {
+    let Ok(mut args) = args else {
         // It is not shown: it may be a password.
         complain(&"An argument is not valid UTF-8");
         return ExitCode::from(1);
     };
-    let variables = match container::compat::Variables::read(&args) {
+    let variables = match container::compat::Variables::read(&mut args) {
         Ok(variables) => variables,
         Err(reason) => return finish(Err(reason)),
     };

@@ -108,17 +108,32 @@ impl Mount {
     }
 }
 
+/// Removes the configuration file that Bitnami's image generates from the start of a command, unless the user has mounted one.
+/// Returns whether the command asks for Bitnami's configuration, by that file or by `run.sh`.
+fn take_generated_file(environment: &Environment, root: &Path, command: &mut Vec<String>) -> bool {
+    let files = PRODUCTS.map(|product| format!("opt/bitnami/{product}/etc/{product}.conf"));
+    let file = command.first().and_then(|word| word.strip_prefix('/'));
+    let is_missing =
+        file.is_some_and(|file| files.iter().any(|it| it == file) && !root.join(file).exists());
+    if is_missing {
+        command.remove(0);
+    }
+    is_missing || environment.is_on(RUN_SCRIPT)
+}
+
 /// The arguments that come before the container's own, which are those of its `command` and the `flags` from variables.
+/// They replace the file that Bitnami's image generates, so `command` loses that file's name.
 ///
 /// # Errors
 /// The variables are incomplete or ask for something that Larder lacks, or a file cannot be used.
 pub fn arguments(
     environment: &Environment,
     root: &Path,
-    command: &[String],
+    command: &mut Vec<String>,
     flags: &[String],
 ) -> Result<Vec<String>, String> {
-    let given = [command, flags].concat();
+    let wants_defaults = take_generated_file(environment, root, command);
+    let given = [command.as_slice(), flags].concat();
     let mut translation = Translation { environment, root, words: Vec::new() };
     let is_given = |option| given.iter().any(|word| word.split(' ').next() == Some(option));
     // The chart mounts its files at the same place, and includes copies of them itself.
@@ -145,15 +160,14 @@ pub fn arguments(
             translation.use_volume(volume)?;
         }
     }
-    let is_script = environment.is_on(RUN_SCRIPT);
     let is_bitnami = volume.is_some()
-        || is_script
+        || wants_defaults
         || overrides.is_some()
         || translation.has_markers(command.is_empty())?;
     if is_bitnami && whole_file.is_none() && !has_files {
         translation.add("appendonly", &["yes"]);
         // A command with `redis-server` bypasses Bitnami's configuration, and may rely on the server's own save points.
-        if is_script || command.is_empty() {
+        if wants_defaults || command.is_empty() {
             translation.add("save", &[""]);
         }
     }

@@ -46,11 +46,12 @@ pub struct Variables {
 }
 
 impl Variables {
-    /// Reads the environment of a server with these arguments. Outside that tag, the variables mean nothing.
+    /// Reads the environment of a server with these arguments. Outside that tag, the variables mean nothing. The
+    /// arguments lose the name of a configuration file that only Bitnami's image has.
     ///
     /// # Errors
     /// A variable is refused, or the file of a password cannot be read.
-    pub fn read(args: &[String]) -> Result<Variables, String> {
+    pub fn read(args: &mut Vec<String>) -> Result<Variables, String> {
         let environment = Environment::of_process();
         if !environment.is_on(SWITCH) {
             return Ok(Variables::default());

@@ -16,8 +16,8 @@ fn environment(variables: &str) -> Environment {
 /// The arguments as one line, which the server must accept.
 fn line(root: &Folder, variables: &str, given: &str) -> Result<String, String> {
     let environment = environment(variables);
-    let given: Vec<String> = given.split_whitespace().map(str::to_owned).collect();
-    let words = arguments(&environment, &root.0, &given, &[])?;
+    let mut given: Vec<String> = given.split_whitespace().map(str::to_owned).collect();
+    let words = arguments(&environment, &root.0, &mut given, &[])?;
     RawConfig::from_arguments(&words).unwrap().parse().unwrap();
     Ok(words.join(" ").replace(root.0.to_str().unwrap(), ""))
 }
@@ -177,8 +177,8 @@ fn a_file_in_mounted_etc_replaces_the_variables() {
 
 /// The options `appendonly` and `save` that the variables and the command lead to.
 fn persistence(root: &Folder, variables: &str, command: &str) -> (bool, bool) {
-    let command: Vec<String> = command.split_whitespace().map(str::to_owned).collect();
-    let words = arguments(&environment(variables), &root.0, &command, &[]).unwrap();
+    let mut command: Vec<String> = command.split_whitespace().map(str::to_owned).collect();
+    let words = arguments(&environment(variables), &root.0, &mut command, &[]).unwrap();
     let config = RawConfig::from_arguments(&[words, command].concat()).unwrap().parse().unwrap();
     (config.appendonly, !config.save.is_empty())
 }
@@ -224,4 +224,16 @@ fn bitnamis_default_has_no_save_points() {
     ] {
         assert_eq!(persistence(&root, variables, command), expected, "{variables} {command}");
     }
+}
+
+#[test]
+fn a_command_may_name_the_file_that_bitnamis_image_generates() {
+    let root = Folder::new("bitnami-generated");
+    let file = "/opt/bitnami/redis/etc/redis.conf";
+    assert_eq!(persistence(&root, "", &format!("{file} --hz 11")), (true, false));
+    assert_eq!(persistence(&root, "", "/opt/bitnami/valkey/etc/valkey.conf"), (true, false));
+    create(&root, &file[1..], "hz 11\n");
+    let mut command = vec![file.to_owned()];
+    assert_eq!(arguments(&environment(""), &root.0, &mut command, &[]), Ok(Vec::new()));
+    assert_eq!(command, [file]);
 }
