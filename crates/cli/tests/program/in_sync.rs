@@ -148,3 +148,36 @@ fn only_an_aof_that_was_set_aside_can_be_discarded() {
     until("the finding ends", || server.field("aof_diverged_copy") == "none");
     assert!(std::fs::read_dir(own).unwrap().count() > 0);
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_folder_in_use_or_with_other_files_is_not_discarded() {
+    let folder = larder_testing::Folder::new("discard-foreign");
+    let setup = larder().dir(&folder).option("appendonly", "yes");
+    let mut server = setup.option("appenddirname", "own.diverged").start();
+    assert_eq!(server.ask("SET a 1"), "OK");
+    let [own, copy] = ["own.diverged", "copy.diverged"].map(|name| folder.path(name));
+    let count = || std::fs::read_dir(&own).unwrap().count();
+    let words = ["discard-aof", own.to_str().unwrap(), "--yes"];
+    let said = crate::harness::refusal(&words);
+    assert!(said.contains("is in use by the process"), "{said}");
+
+    // Hard links to the files in use are a copy like any other.
+    std::fs::create_dir(&copy).unwrap();
+    for file in std::fs::read_dir(&own).unwrap().flatten() {
+        std::fs::hard_link(file.path(), copy.join(file.file_name())).unwrap();
+    }
+    let output = crate::harness::run(&["discard-aof", copy.to_str().unwrap(), "--yes"]);
+    assert!(output.status.success() && !copy.exists(), "{output:?}");
+
+    server.kill().unwrap();
+    let before = count();
+    for name in ["notes.txt", "dump.rdb", "other.manifest", "appendonly.aof.old.incr.aof"] {
+        std::fs::write(own.join(name), "").unwrap();
+        let said = crate::harness::refusal(&words);
+        assert!(said.contains(&format!("{name} is no part of an AOF")), "{said}");
+        assert_eq!(count(), before + 1);
+        std::fs::remove_file(own.join(name)).unwrap();
+    }
+    assert!(crate::harness::run(&words).status.success() && !own.exists());
+}
