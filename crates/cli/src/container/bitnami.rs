@@ -2,7 +2,11 @@
 //! server. The container's own arguments come later and override them, so Bitnami's chart, which passes everything, loses nothing.
 
 use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
+
+use larder_server::config::RawConfig;
 
 use super::environment::Environment;
 use crate::{complain, password_file};
@@ -13,15 +17,15 @@ const PRODUCTS: [&str; 2] = ["redis", "valkey"];
 const DEFAULT_PORT: &str = "6379";
 
 /// The variables whose value is that of an option.
-const OPTIONS: [(&str, &str); 7] = [
+const OPTIONS: [(&str, &str); 4] = [
     ("ACLFILE", "aclfile"),
-    ("DATA_DIR", "dir"),
     ("IO_THREADS", "io-threads"),
     ("IO_THREADS_DO_READS", "io-threads-do-reads"),
     ("PORT_NUMBER", "port"),
-    ("REPLICA_IP", "replica-announce-ip"),
-    ("REPLICA_PORT", "replica-announce-port"),
 ];
+/// The same for a server with a replication mode.
+const REPLICATION_OPTIONS: [(&str, &str); 2] =
+    [("REPLICA_IP", "replica-announce-ip"), ("REPLICA_PORT", "replica-announce-port")];
 /// The same for a server with TLS.
 const TLS_OPTIONS: [(&str, &str); 6] = [
     ("TLS_CERT_FILE", "tls-cert-file"),
@@ -31,6 +35,48 @@ const TLS_OPTIONS: [(&str, &str); 6] = [
     ("TLS_CA_DIR", "tls-ca-cert-dir"),
     ("TLS_DH_PARAMS_FILE", "tls-dh-params-file"),
 ];
+
+/// The variables that have an effect and are in none of those tables, apart from `DATA_DIR`.
+const OTHER_SETTINGS: [&str; 21] = [
+    "ALLOW_REMOTE_CONNECTIONS",
+    "AOF_ENABLED",
+    "DISABLE_COMMANDS",
+    "MASTER_HOST",
+    "MASTER_PASSWORD",
+    "MASTER_PASSWORD_FILE",
+    "MASTER_PORT_NUMBER",
+    "OVERRIDES_FILE",
+    "PASSWORD",
+    "PASSWORD_FILE",
+    "PRIMARY_HOST",
+    "PRIMARY_PASSWORD",
+    "PRIMARY_PASSWORD_FILE",
+    "PRIMARY_PORT_NUMBER",
+    "RDB_POLICY",
+    "RDB_POLICY_DISABLED",
+    "REPLICATION_MODE",
+    "TLS_AUTH_CLIENTS",
+    "TLS_ENABLED",
+    "TLS_PORT",
+    "TLS_PORT_NUMBER",
+];
+
+/// Only Bitnami's image has these variables. Applications share the others, and the values that mean "off", through `.env` files.
+const MARKERS: [&str; 11] = [
+    "ACLFILE",
+    "AOF_ENABLED",
+    "DATA_DIR",
+    "DISABLE_COMMANDS",
+    "IO_THREADS",
+    "OVERRIDES_FILE",
+    "PORT_NUMBER",
+    "RDB_POLICY",
+    "RDB_POLICY_DISABLED",
+    "REPLICATION_MODE",
+    "TLS_ENABLED",
+];
+/// The entry point sets this variable when it runs as Bitnami's `run.sh`.
+const RUN_SCRIPT: &str = "LARDER_BITNAMI_COMMAND";
 
 /// The arguments so far, and where they come from.
 struct Translation<'e> {
@@ -46,40 +92,99 @@ struct Variable<'e> {
     value: &'e str,
 }
 
-/// The arguments that come before the container's own, which are `given`.
+/// A line of `/proc/self/mountinfo`.
+struct Mount {
+    /// The path within the mounted file system.
+    source: String,
+    place: String,
+}
+
+impl Mount {
+    /// Docker, podman and containerd name an anonymous volume with 64 hexadecimal digits.
+    fn is_anonymous(&self) -> bool {
+        let Some((_, rest)) = self.source.rsplit_once("/volumes/") else { return false };
+        let name = rest.strip_suffix("/_data").unwrap_or(rest);
+        name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+    }
+}
+
+/// Removes the configuration file that Bitnami's image generates from the start of a command, unless the user has mounted one.
+/// Returns whether the command asks for Bitnami's configuration, by that file or by `run.sh`.
+fn take_generated_file(environment: &Environment, root: &Path, command: &mut Vec<String>) -> bool {
+    let files = PRODUCTS.map(|product| format!("opt/bitnami/{product}/etc/{product}.conf"));
+    let file = command.first().and_then(|word| word.strip_prefix('/'));
+    let is_missing =
+        file.is_some_and(|file| files.iter().any(|it| it == file) && !root.join(file).exists());
+    if is_missing {
+        command.remove(0);
+    }
+    is_missing || environment.is_on(RUN_SCRIPT)
+}
+
+/// The arguments that come before the container's own, which are those of its `command` and the `flags` from variables.
+/// They replace the file that Bitnami's image generates, so `command` loses that file's name.
 ///
 /// # Errors
 /// The variables are incomplete or ask for something that Larder lacks, or a file cannot be used.
 pub fn arguments(
     environment: &Environment,
     root: &Path,
-    given: &[String],
+    command: &mut Vec<String>,
+    flags: &[String],
 ) -> Result<Vec<String>, String> {
+    let wants_defaults = take_generated_file(environment, root, command);
+    let given = [command.as_slice(), flags].concat();
     let mut translation = Translation { environment, root, words: Vec::new() };
     let is_given = |option| given.iter().any(|word| word.split(' ').next() == Some(option));
     // The chart mounts its files at the same place, and includes copies of them itself.
     let has_files = is_given("--include") || given.first().is_some_and(|it| !it.starts_with('-'));
-    let whole_file = translation.mounted(&["mounted-etc/redis.conf", "mounted-etc/valkey.conf"]);
+    // Bitnami's image takes a file in `mounted-etc` as it is, and writes the variables into one in `etc`.
+    let final_file = translation.mounted(&["mounted-etc/redis.conf", "mounted-etc/valkey.conf"]);
     let whole_file =
-        whole_file.or_else(|| translation.mounted(&["etc/redis.conf", "etc/valkey.conf"]));
+        final_file.clone().or_else(|| translation.mounted(&["etc/redis.conf", "etc/valkey.conf"]));
     let overrides = match translation.find(&["OVERRIDES_FILE"])? {
         Some(file) => Some(PathBuf::from(file.value)),
         None => translation.mounted(&["mounted-etc/overrides.conf"]).filter(|_| !has_files),
     };
-    let names_folder = is_given("--dir") || translation.find(&["DATA_DIR"])?.is_some();
-    if let Some(volume) = translation.volume() {
+    let folder = translation.find(&["DATA_DIR"])?;
+    let names_folder = is_given("--dir") || folder.is_some();
+    if let Some(Variable { name, value }) = folder.filter(|_| !is_given("--dir")) {
+        create_folder(&translation.inside(Path::new(value)))
+            .map_err(|error| format!("Can't create {value}, which {name} names: {error}"))?;
+        translation.add("dir", &[value]);
+    }
+    let volume = translation.volume();
+    if let Some(volume) = &volume {
         translation.refuse_cluster()?;
         if !names_folder {
-            translation.use_volume(&volume)?;
+            translation.use_volume(volume)?;
         }
-        if whole_file.is_none() && !has_files {
-            translation.add("appendonly", &["yes"]);
+    }
+    let is_bitnami = volume.is_some()
+        || wants_defaults
+        || overrides.is_some()
+        || translation.has_markers(command.is_empty())?;
+    if is_bitnami && whole_file.is_none() && !has_files {
+        translation.add("appendonly", &["yes"]);
+        // A command with `redis-server` bypasses Bitnami's configuration, and may rely on the server's own save points.
+        if wants_defaults || command.is_empty() {
+            translation.add("save", &[""]);
         }
     }
     if let Some(file) = whole_file.as_ref().filter(|_| !has_files) {
         translation.add("include", &[&file.to_string_lossy()]);
         // Bitnami's scripts keep the server in the foreground, whatever the file says.
         translation.add("daemonize", &["no"]);
+    }
+    if let Some(file) = final_file.filter(|_| !is_given("--include")) {
+        let ignored = ignored_variables(environment).join(", ");
+        if !ignored.is_empty() {
+            complain(&format!(
+                "{} is mounted, so these variables are ignored, as in Bitnami's image: {ignored}",
+                file.display()
+            ));
+        }
+        return Ok(translation.words);
     }
     translation.add_options(&OPTIONS)?;
     translation.add_persistence()?;
@@ -98,6 +203,15 @@ impl<'e> Translation<'e> {
         self.words.extend(values.iter().map(|&value| value.to_owned()));
     }
 
+    /// Adds an option with values from the variable `source`. The server's own error would name only the option.
+    fn add_from(&mut self, source: &str, option: &str, values: &[&str]) -> Result<(), String> {
+        let start = self.words.len();
+        self.add(option, values);
+        let added = self.words.get(start..).unwrap_or_default();
+        let checked = RawConfig::from_arguments(added).and_then(|raw| raw.parse());
+        checked.map(drop).map_err(|error| format!("{source} is not valid: {}", error.reason))
+    }
+
     /// The variable with one of these names after its prefix.
     fn find(&self, names: &[&str]) -> Result<Option<Variable<'e>>, String> {
         let all = PREFIXES
@@ -105,7 +219,8 @@ impl<'e> Translation<'e> {
             .rev()
             .flat_map(|it| names.iter().map(move |name| format!("{it}{name}")));
         for name in all {
-            if let Some(value) = self.environment.value(&name)? {
+            let value = self.environment.value(&name)?;
+            if let Some(value) = value.filter(|value| !is_service_link(&name, value)) {
                 return Ok(Some(Variable { name, value }));
             }
         }
@@ -138,10 +253,14 @@ impl<'e> Translation<'e> {
     fn add_options(&mut self, table: &[(&str, &str)]) -> Result<(), String> {
         for (name, option) in table {
             if let Some(variable) = self.find(&[name])? {
-                self.add(option, &[variable.value]);
+                self.add_from(&variable.name, option, &[variable.value])?;
             }
         }
         Ok(())
+    }
+
+    fn inside(&self, path: &Path) -> PathBuf {
+        path.strip_prefix("/").map_or_else(|_| path.to_owned(), |rest| self.root.join(rest))
     }
 
     /// The first of these files that exists in the folder of either server.
@@ -151,28 +270,66 @@ impl<'e> Translation<'e> {
         paths.find(|path| path.is_file())
     }
 
+    fn mounts(&self) -> Vec<Mount> {
+        let text = fs::read_to_string(self.root.join("proc/self/mountinfo")).unwrap_or_default();
+        let mount = |line: &str| {
+            let mut fields = line.split(' ').skip(3).map(str::to_owned);
+            Some(Mount { source: fields.next()?, place: fields.next()? })
+        };
+        text.lines().filter_map(mount).collect()
+    }
+
+    /// Whether the user has mounted something at `/data`. The image's `VOLUME` makes it a mount in any case.
+    fn user_mounts_data(&self) -> bool {
+        self.mounts().iter().any(|it| it.place == "/data" && !it.is_anonymous())
+    }
+
     /// The data folder that has files, or else the one that lies on a volume.
     fn volume(&self) -> Option<PathBuf> {
         let folders = PRODUCTS.map(|product| Path::new("/bitnami").join(product).join("data"));
-        let inside = |folder: &PathBuf| self.root.join(folder.strip_prefix("/").unwrap_or(folder));
-        let mounts = fs::read_to_string(self.root.join("proc/self/mountinfo")).unwrap_or_default();
-        let places = || mounts.lines().filter_map(|line| line.split(' ').nth(4));
-        let is_mounted =
-            |folder: &&PathBuf| places().any(|place| place != "/" && folder.starts_with(place));
+        let inside = |folder: &PathBuf| self.inside(folder);
+        let mounts = self.mounts();
+        let is_mounted = |folder: &&PathBuf| {
+            mounts.iter().any(|it| it.place != "/" && folder.starts_with(&it.place))
+        };
         let filled = folders.iter().find(|folder| has_data(&inside(folder)));
         filled.or_else(|| folders.iter().find(is_mounted)).map(inside)
     }
 
     fn use_volume(&mut self, volume: &Path) -> Result<(), String> {
         let name = volume.to_string_lossy();
-        if has_data(&self.root.join("data")) {
-            return Err(format!(
-                "/data has data, and Bitnami's folder {name} is in use too. Choose one of them with REDIS_DATA_DIR."
+        let other = self.root.join("data");
+        if has_data(&other) {
+            // /data is the working directory, so `redis-cli --rdb` leaves its file there. Only a server writes an AOF.
+            let is_stray = !self.user_mounts_data() && !has_file(&other, is_aof);
+            // The volume of a pure cache stays empty.
+            let is_in_use = has_data(volume) || self.switch("AOF_ENABLED")? == Some(false);
+            if !(is_stray && is_in_use) {
+                return Err(format!(
+                    "/data has data, and Bitnami's folder {name} is in use too. Choose one of them with REDIS_DATA_DIR."
+                ));
+            }
+            complain(&format!(
+                "The data folder is {name}, so the RDB file in /data is not loaded. To load it instead, set REDIS_DATA_DIR=/data."
             ));
         }
-        fs::create_dir_all(volume).map_err(|error| format!("Can't create {name}: {error}"))?;
+        create_folder(volume).map_err(|error| format!("Can't create {name}: {error}"))?;
         self.add("dir", &[&name]);
         Ok(())
+    }
+
+    /// Whether the variables show that the container was written for Bitnami's image.
+    fn has_markers(&self, is_default_command: bool) -> Result<bool, String> {
+        for name in MARKERS {
+            if self.switch(name)? == Some(true) {
+                return Ok(true);
+            }
+        }
+        // These two are often copied into set-ups for the official images, which ignore them. Such a set-up keeps its data in
+        // /data, or has options in its command.
+        let is_hinted = self.environment.switch("ALLOW_EMPTY_PASSWORD").is_some()
+            || self.switch("AOF_ENABLED")?.is_some();
+        Ok(is_hinted && is_default_command && !self.user_mounts_data())
     }
 
     /// Applications have variables of this name too, so it counts only beside Bitnami's volume.
@@ -189,12 +346,12 @@ impl<'e> Translation<'e> {
         if let Some(is_on) = self.switch("AOF_ENABLED")? {
             self.add("appendonly", &[if is_on { "yes" } else { "no" }]);
         }
-        if self.switch("RDB_POLICY_DISABLED")? == Some(true) {
-            self.add("save", &[""]);
-        } else if let Some(policy) = self.find(&["RDB_POLICY"])? {
+        if let Some(policy) = self.find(&["RDB_POLICY"])? {
             // Compose's list form keeps the quotes of `NAME="900#1 300#10"`.
             let numbers = policy.value.split([' ', '#', '"']).filter(|it| !it.is_empty());
-            self.add("save", &numbers.collect::<Vec<_>>());
+            self.add_from(&policy.name, "save", &numbers.collect::<Vec<_>>())?;
+        } else if self.switch("RDB_POLICY_DISABLED")? == Some(true) {
+            self.add("save", &[""]);
         }
         Ok(())
     }
@@ -225,12 +382,13 @@ impl<'e> Translation<'e> {
     }
 
     fn add_replication(&mut self, names_primary: bool) -> Result<(), String> {
-        if let Some(password) = self.password(&["MASTER_PASSWORD", "PRIMARY_PASSWORD"])? {
-            self.add("masterauth", &[&password]);
-        }
         let Some(Variable { name, value }) = self.find(&["REPLICATION_MODE"])? else {
             return Ok(());
         };
+        self.add_options(&REPLICATION_OPTIONS)?;
+        if let Some(password) = self.password(&["MASTER_PASSWORD", "PRIMARY_PASSWORD"])? {
+            self.add("masterauth", &[&password]);
+        }
         match value.to_ascii_lowercase().as_str() {
             "master" | "primary" | "no" | "false" | "0" => return Ok(()),
             "slave" | "replica" if names_primary => return Ok(()),
@@ -246,17 +404,25 @@ impl<'e> Translation<'e> {
         let host = self.find(&["MASTER_HOST", "PRIMARY_HOST"])?;
         let host =
             host.ok_or_else(|| format!("{name} asks for a replica. Set REDIS_MASTER_HOST."))?;
-        let port = self.find(&["MASTER_PORT_NUMBER", "PRIMARY_PORT_NUMBER"])?;
-        self.add("replicaof", &[host.value, port.map_or(DEFAULT_PORT, |it| it.value)]);
-        Ok(())
+        match self.find(&["MASTER_PORT_NUMBER", "PRIMARY_PORT_NUMBER"])? {
+            Some(port) => {
+                let source = format!("{} or {}", host.name, port.name);
+                self.add_from(&source, "replicaof", &[host.value, port.value])
+            }
+            None => self.add_from(&host.name, "replicaof", &[host.value, DEFAULT_PORT]),
+        }
     }
 
     fn add_tls(&mut self) -> Result<(), String> {
         if self.switch("TLS_ENABLED")? != Some(true) {
             return Ok(());
         }
-        let port = self.find(&["TLS_PORT_NUMBER", "TLS_PORT"])?.map_or(DEFAULT_PORT, |it| it.value);
-        self.add("tls-port", &[port]);
+        let variable = self.find(&["TLS_PORT_NUMBER", "TLS_PORT"])?;
+        let port = variable.as_ref().map_or(DEFAULT_PORT, |it| it.value);
+        match variable {
+            Some(variable) => self.add_from(&variable.name, "tls-port", &[port])?,
+            None => self.add("tls-port", &[port]),
+        }
         // The plain port stays open if TLS has another number.
         if self.find(&["PORT_NUMBER"])?.map_or(DEFAULT_PORT, |it| it.value) == port {
             self.add("port", &["0"]);
@@ -271,10 +437,46 @@ impl<'e> Translation<'e> {
     }
 }
 
+/// The variables that are set, and that a file in `mounted-etc` replaces.
+fn ignored_variables(environment: &Environment) -> Vec<String> {
+    let tables = OPTIONS.iter().chain(&REPLICATION_OPTIONS).chain(&TLS_OPTIONS);
+    let names = tables.map(|(name, _)| name).chain(&OTHER_SETTINGS);
+    let names = names.flat_map(|name| PREFIXES.map(|prefix| format!("{prefix}{name}")));
+    let is_set = |name: &String| {
+        environment.value(name).is_ok_and(|it| it.is_some_and(|it| !is_service_link(name, it)))
+    };
+    names.filter(is_set).collect()
+}
+
+/// Kubernetes gives each pod a variable for each Service, such as `REDIS_REPLICA_PORT=tcp://10.0.0.1:6379` for `redis-replica`.
+fn is_service_link(name: &str, value: &str) -> bool {
+    name.ends_with("_PORT")
+        && ["tcp://", "udp://", "sctp://"].iter().any(|it| value.starts_with(it))
+}
+
+/// Each new folder gets the owner of its parent. The server then runs as the volume's owner, who may be the only user to enter it.
+fn create_folder(folder: &Path) -> io::Result<()> {
+    let folder = std::path::absolute(folder)?;
+    let Some(parent) = folder.parent().filter(|_| !folder.is_dir()) else { return Ok(()) };
+    create_folder(parent)?;
+    fs::create_dir_all(&folder)?;
+    let owner = parent.metadata()?;
+    // Only root may give a folder away, and any other user runs the server itself.
+    let _ = chown(&folder, Some(owner.uid()), Some(owner.gid()));
+    Ok(())
+}
+
 fn has_data(folder: &Path) -> bool {
-    let is_data = |name: &str| name.ends_with(".rdb") || name.starts_with("appendonly");
+    has_file(folder, |name| name.ends_with(".rdb") || is_aof(name))
+}
+
+fn is_aof(name: &str) -> bool {
+    name.starts_with("appendonly")
+}
+
+fn has_file(folder: &Path, is_wanted: fn(&str) -> bool) -> bool {
     let mut entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    entries.any(|entry| is_data(&entry.file_name().to_string_lossy()))
+    entries.any(|entry| is_wanted(&entry.file_name().to_string_lossy()))
 }
 
 #[cfg(test)]

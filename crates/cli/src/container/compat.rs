@@ -10,6 +10,7 @@ use larder_server::config::RawConfig;
 
 use super::bitnami;
 use super::environment::Environment;
+use crate::complain;
 use crate::memcached::user;
 
 /// Only that tag sets this variable.
@@ -45,11 +46,12 @@ pub struct Variables {
 }
 
 impl Variables {
-    /// Reads the environment of a server with these arguments. Outside that tag, the variables mean nothing.
+    /// Reads the environment of a server with these arguments. Outside that tag, the variables mean nothing. The
+    /// arguments lose the name of a configuration file that only Bitnami's image has.
     ///
     /// # Errors
     /// A variable is refused, or the file of a password cannot be read.
-    pub fn read(args: &[String]) -> Result<Variables, String> {
+    pub fn read(args: &mut Vec<String>) -> Result<Variables, String> {
         let environment = Environment::of_process();
         if !environment.is_on(SWITCH) {
             return Ok(Variables::default());
@@ -62,8 +64,28 @@ impl Variables {
             let value = environment.value(name)?.unwrap_or_default();
             after.extend(value.split_whitespace().map(str::to_owned));
         }
-        let before = bitnami::arguments(&environment, Path::new("/"), &[args, &after].concat())?;
+        let before = bitnami::arguments(&environment, Path::new("/"), args, &after)?;
         Ok(Variables { before, after })
+    }
+}
+
+/// In that tag, warns if the data folder has an AOF that the server will not load. Mounting a file without `appendonly yes` is
+/// enough for that, because the file replaces Bitnami's default.
+pub fn warn_of_unread_aof(raw: &RawConfig) {
+    if !Environment::of_process().is_on(SWITCH) {
+        return;
+    }
+    let Some(config) = raw.parse().ok().filter(|config| !config.appendonly) else { return };
+    let folder = Path::new(&config.dir);
+    let manifest = format!("{}/{}.manifest", config.appenddirname, config.appendfilename);
+    // Redis before 7.0 writes a single file.
+    let files = [folder.join(manifest), folder.join(&config.appendfilename)];
+    if files.iter().any(|file| file.is_file()) {
+        complain(&format!(
+            "WARNING: {} has an AOF, which is not loaded because appendonly is off. If it has your data, stop the server and set \
+             appendonly yes. Otherwise delete it, because a later start with appendonly yes would load it instead of newer data.",
+            config.dir
+        ));
     }
 }
 
