@@ -36,8 +36,8 @@ const TLS_OPTIONS: [(&str, &str); 6] = [
     ("TLS_DH_PARAMS_FILE", "tls-dh-params-file"),
 ];
 
-/// The variables that have an effect and are in none of those tables, apart from `DATA_DIR`.
-const OTHER_SETTINGS: [&str; 21] = [
+/// The variables that have an effect and are in none of those tables, apart from `DATA_DIR` and the password.
+const OTHER_SETTINGS: [&str; 19] = [
     "ALLOW_REMOTE_CONNECTIONS",
     "AOF_ENABLED",
     "DISABLE_COMMANDS",
@@ -46,8 +46,6 @@ const OTHER_SETTINGS: [&str; 21] = [
     "MASTER_PASSWORD_FILE",
     "MASTER_PORT_NUMBER",
     "OVERRIDES_FILE",
-    "PASSWORD",
-    "PASSWORD_FILE",
     "PRIMARY_HOST",
     "PRIMARY_PASSWORD",
     "PRIMARY_PASSWORD_FILE",
@@ -171,12 +169,19 @@ pub fn arguments(
             translation.add("save", &[""]);
         }
     }
+    let final_file = final_file.filter(|_| !is_given("--include"));
+    // Bitnami's image ignores the password too, but a server that has had one must not lose it. The file can override it.
+    if final_file.is_some()
+        && let Some(password) = translation.password(&["PASSWORD"])?
+    {
+        translation.add("requirepass", &[&password]);
+    }
     if let Some(file) = whole_file.as_ref().filter(|_| !has_files) {
         translation.add("include", &[&file.to_string_lossy()]);
         // Bitnami's scripts keep the server in the foreground, whatever the file says.
         translation.add("daemonize", &["no"]);
     }
-    if let Some(file) = final_file.filter(|_| !is_given("--include")) {
+    if let Some(file) = final_file {
         let ignored = ignored_variables(environment).join(", ");
         if !ignored.is_empty() {
             complain(&format!(

@@ -166,13 +166,13 @@ fn a_file_in_mounted_etc_replaces_the_variables() {
     assert!(words.ends_with("--port 7000 --appendonly yes --requirepass a"), "{words}");
     let file = "opt/bitnami/redis/mounted-etc/redis.conf";
     create(&root, file, "appendonly no\n");
-    let folder = "--dir /bitnami/redis/data";
+    let folder = "--dir /bitnami/redis/data --requirepass a";
     let expected = format!("{folder} --include /{file} --daemonize no");
     assert_eq!(line(&root, variables, "").unwrap(), expected);
     assert_eq!(line(&root, variables, file).unwrap(), folder);
     let ignored =
         ignored_variables(&environment(&format!("{variables}, REDIS_TLS_PORT=tcp://a:1")));
-    assert_eq!(ignored, ["REDIS_PORT_NUMBER", "REDIS_AOF_ENABLED", "VALKEY_PASSWORD"]);
+    assert_eq!(ignored, ["REDIS_PORT_NUMBER", "REDIS_AOF_ENABLED"]);
 }
 
 /// The options `appendonly` and `save` that the variables and the command lead to.
