@@ -462,7 +462,12 @@ impl Inspection<'_> {
         if self.request.source.protocol == Protocol::Memcached {
             return Ok(());
         }
-        let Inspection { source, target, source_shape, target_shape, lacks, .. } = self;
+        let Inspection { source, target, source_shape, target_shape, selection, lacks, .. } = self;
+        lacks.differences.extend(compatibility::sharded_databases(
+            source_shape,
+            target_shape,
+            selection,
+        ));
         compatibility::check(
             (source, source_shape),
             (target, target_shape),
