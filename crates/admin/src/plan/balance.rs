@@ -2,6 +2,7 @@
 //!
 //! | State of the cluster | What is evened out |
 //! |---|---|
+//! | Unsharded data fills the home shard | Nothing: its sharded slots go to the others |
 //! | A shard refuses writes | The bytes that cannot be evicted, over capacity |
 //! | A shard evicts, and all have warm estimates | The pressure, as far as the predicted misses fall (`by_misses`) |
 //! | A shard evicts, and an estimate is about to come | Nothing, because the bytes of a shard that is refilling would mislead |
@@ -66,6 +67,9 @@ pub fn rebalance(draft: &mut Draft) -> Basis {
         let before = predictor.hit_ratio(&shards);
         shards = predictor.improved(&shards);
         Basis::Misses(before, predictor.hit_ratio(&shards))
+    } else if draft.layout.home().is_some() && weights.is_full_of_unsharded_data() {
+        by_bytes::vacate_home(&mut shards);
+        Basis::Bytes
     } else if has(&weights, Fullness::Refusing) {
         by_bytes::even_out_kept(&mut shards);
         Basis::Bytes

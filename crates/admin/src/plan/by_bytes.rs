@@ -21,6 +21,23 @@ pub(super) fn even_out_kept(shards: &mut [Shard]) {
     while step(shards, KEPT, |taker| taker.fullness != Fullness::Refusing) {}
 }
 
+/// Takes the sharded slots off a home shard that its unsharded data has filled. Even a shard that evicts is a better place for them
+/// than one that refuses their writes.
+pub(super) fn vacate_home(shards: &mut [Shard]) {
+    let is_home = |shard: &Shard| shard.pieces.iter().any(|piece| piece.is_pinned);
+    let Some(home) = shards.iter().position(is_home) else { return };
+    let takers = (0..shards.len()).filter(|at| *at != home);
+    let takers: Vec<usize> = takers
+        .filter(|at| shards.get(*at).is_some_and(|it| it.fullness != Fullness::Refusing))
+        .collect();
+    for (taker, remaining) in takers.iter().zip((1..=takers.len()).rev()) {
+        let Ok([home, taker]) = shards.get_disjoint_mut([home, *taker]) else { continue };
+        let amount = home.weight(BYTES) / remaining as f64;
+        let chosen = taker.accept(&home.offer(BYTES, amount), BYTES, amount);
+        home.give(taker, &chosen);
+    }
+}
+
 pub(super) fn mean_level(shards: &[Shard], weigh: Weigh) -> f64 {
     let capacity: f64 = shards.iter().map(|shard| shard.capacity).sum();
     shards.iter().map(|shard| shard.weight(weigh)).sum::<f64>() / capacity

@@ -15,6 +15,8 @@ const EMPTY_SLOT_BYTES: f64 = 64.0;
 const HEAVY_PART: f64 = 1.0 / 64.0;
 /// Estimates are rough, so a move fills its target only up to this part with data that it must keep.
 pub(super) const FILL_MAX: f64 = 0.9;
+/// The part of its capacity that a home shard without room still counts for sharded data, so that its level stays finite.
+const FREE_PART_MIN: f64 = 1e-6;
 /// The capacity of all shards where no node has `maxmemory`.
 const UNLIMITED: f64 = 1e18;
 
@@ -84,6 +86,7 @@ impl Shard {
                 .find(|it| !it.slots.is_empty() && it.slots.difference(&slots).is_empty());
             let machine = layout.node(*id).and_then(|node| node.memory.room());
             let free_part = match has_home && slots.contains(Slot::HOME) {
+                true if weights.is_full_of_unsharded_data() => FREE_PART_MIN,
                 true => part_beside_unsharded(weights, capacity.or(machine)),
                 false => 1.0,
             };
@@ -144,9 +147,8 @@ impl Shard {
 /// The part of the home shard's `room` that is left for sharded data. Counting the unsharded bytes as weight would drive a small
 /// cache off that shard, however much room it has.
 fn part_beside_unsharded(weights: &Weights, room: Option<u64>) -> f64 {
-    const PART_MIN: f64 = 0.001;
     let unsharded = weights.bytes.get(&Slot::HOME).copied().unwrap_or(0) as f64;
-    room.map_or(1.0, |room| (1.0 - unsharded / room.max(1) as f64).max(PART_MIN))
+    room.map_or(1.0, |room| (1.0 - unsharded / room.max(1) as f64).max(FREE_PART_MIN))
 }
 
 fn pieces(weights: &Weights) -> BTreeMap<Slot, Piece> {

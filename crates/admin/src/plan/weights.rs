@@ -20,6 +20,18 @@ pub struct Weights {
     pub limits: BTreeMap<NodeId, Limits>,
 }
 
+impl Weights {
+    /// Whether the shard of slot 0 refuses writes, and that slot has most of the bytes that it cannot evict.
+    pub(super) fn is_full_of_unsharded_data(&self) -> bool {
+        let held = |slot| self.bytes.get(&slot).copied().unwrap_or(0) as f64;
+        let home = self.sources.iter().find(|source| source.slots.contains(Slot::HOME));
+        home.is_some_and(|home| {
+            let kept = home.slots.iter().map(held).sum::<f64>() * home.kept_share;
+            home.fullness == Fullness::Refusing && 2.0 * held(Slot::HOME) > kept
+        })
+    }
+}
+
 /// A shard as it was measured. Its slots keep these properties wherever a plan puts them.
 #[derive(Clone, Debug)]
 pub struct Source {

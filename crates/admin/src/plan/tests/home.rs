@@ -63,3 +63,16 @@ fn unsharded_data_counts_as_memory_that_cannot_move() {
     let mut pairs = sizes.iter().zip([1024 + 410, 819, 819]);
     assert!(pairs.all(|(size, wanted)| size.abs_diff(wanted) < 50), "{sizes:?}");
 }
+
+#[test]
+fn a_home_shard_that_is_full_of_unsharded_data_gives_its_other_slots_away() {
+    let mut start = created(&[0, 1, 2], 0);
+    unshard(&mut start);
+    let mut weights = weights(&start, &[1024 * MB; 3], |slot| if slot == 0 { 600 * MB } else { 0 });
+    let home = weights.sources.iter_mut().find(|it| it.slots.contains(Slot::HOME)).unwrap();
+    (home.fullness, home.kept_share) = (crate::plan::Fullness::Refusing, 1.0);
+    let draft = rebalanced(&start, &weights);
+    let mut counts: Vec<usize> = draft.layout.owners().map(|node| node.slots.len()).collect();
+    counts.sort_unstable();
+    assert!(!moves_home(&draft.steps) && counts[0] == 1 && counts[1] > 8000, "{counts:?}");
+}

@@ -26,15 +26,19 @@ pub(super) const KINDS: &[Kind] = &[
     Kind {
         name: "unsharded_data_large",
         verdict: Verdict::AtRisk,
-        meaning: "The unsharded databases take 70 % of their shard's room. More shards cannot relieve them.",
-        cure: "Give that shard larger machines, or move the cache's entries to a sharded database.",
+        meaning: "The unsharded databases take 70 % of their shard's room, or much of a shard that is full. More shards cannot relieve them.",
+        cure: "Give that shard larger machines, or move the cache's entries to a sharded database. `larder cluster rebalance` moves \
+               sharded keys away from it.",
         find: Find::Once(|layout| {
             let home = layout.home()?;
             let (bytes, room) = (home.databases?.unsharded_bytes, home.memory.room()?);
-            (bytes >= room / 100 * FULL_PERCENT).then(|| {
+            // Buffers and tables take part of the room, so a shard can be full at a lower percentage.
+            let percent = if home.is_full { FULL_PERCENT / 2 } else { FULL_PERCENT };
+            (bytes >= room / 100 * percent).then(|| {
                 format!(
                     "The unsharded databases ({}) take {} MiB of the {} MiB of primary {}, and more shards cannot relieve them. Give \
-                     that shard more memory, or move the cache's entries to a sharded database.",
+                     that shard more memory, or move the cache's entries to a sharded database. `larder cluster rebalance` moves \
+                     sharded keys away from it.",
                     layout.unsharded(),
                     bytes >> 20,
                     room >> 20,
