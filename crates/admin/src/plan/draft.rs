@@ -128,7 +128,14 @@ impl Step {
                 close(layout, slots);
             }
             Step::Close { slots, .. } => close(layout, slots),
-            Step::Join(_) => {}
+            // The new nodes get the cluster's settings.
+            Step::Join(ids) => {
+                let unsharded = layout.unsharded();
+                let new = layout.nodes.iter_mut().filter(|node| ids.contains(&node.id));
+                for databases in new.filter_map(|node| node.databases.as_mut()) {
+                    databases.unsharded = unsharded;
+                }
+            }
             Step::Replicate { node, primary } => {
                 layout.set_primary(*node, *primary);
                 if let Some(node) = layout.node_mut(*node) {

@@ -1,6 +1,8 @@
 //! The findings that leave the verdict healthy.
 
 use super::availability::{is_effect, is_unready_replica};
+use larder_base::Slot;
+
 use super::{Find, Kind, Verdict};
 use crate::layout::{Crowd, Health, HotSlot, Layout, Node};
 
@@ -85,6 +87,10 @@ pub(super) const KINDS: &[Kind] = &[
             let sentence = |owner: &Node| {
                 let HotSlot { slot, per_second, percent, cause } =
                     owner.traffic.hot_slot.as_ref()?;
+                // All requests to unsharded databases count for this slot.
+                if *slot == Slot::HOME.get() && layout.home().is_some() {
+                    return None;
+                }
                 Some(format!(
                     "Primary {} gets {percent} % of its requests, {per_second} a second, for {} in slot {slot}. No move can \
                      spread one slot. If that node is busy, read from replicas, use client-side caching, or split the key or tag.",
