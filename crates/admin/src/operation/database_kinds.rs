@@ -8,11 +8,15 @@ use larder_cluster::NodeId;
 use larder_cluster::layout::{Databases, Layout};
 
 use super::conditions;
+use super::database_usage::list_databases;
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
 use super::settings::{secret, stored};
 use crate::backup::counted;
 use crate::survey::Survey;
+
+const CLUSTER_CLIENTS: &str = "With several shards, clients with cluster support get ASK in an unsharded database, which many do not \
+    follow in transactions, in pipelines or with client-side caching. Let such programs use the forwarding port, without cluster support.";
 
 /// Makes these databases unsharded, or sharded. With `accepts_loss`, a cluster of several shards deletes their keys for that.
 ///
@@ -102,6 +106,26 @@ impl KindChange {
         )))
     }
 
+    /// Refuses to shard a database that has clients or keys. The nodes do not record which of its requests need a single shard.
+    pub fn require_unused(self, session: &mut Session) -> Result<(), Failure> {
+        let becomes_sharded = |db: u8| self.switched.contains(db) && !self.wanted.contains(db);
+        if !self.switched.iter().any(becomes_sharded) {
+            return Ok(());
+        }
+        let mut databases = list_databases(session)?.into_iter();
+        let used = databases
+            .find(|it| becomes_sharded(it.number) && (it.keys > 0 || !it.users.is_empty()));
+        let Some(database) = used else { return Ok(()) };
+        let (db, seed) = (database.number, session.seed());
+        Err(Failure::new(format!(
+            "{database} unshardedDatabases no longer lists it, so its requests with keys of several slots would get CROSSSLOT."
+        ))
+        .advise(format!(
+            "Add {db} to that list, which must name all unsharded databases. If it is to be sharded, run `larder cluster database \
+             shard {seed} {db}` first."
+        )))
+    }
+
     fn verb(self, db: u8) -> &'static str {
         if self.wanted.contains(db) { "unshard" } else { "shard" }
     }
@@ -114,6 +138,9 @@ impl KindChange {
         }
         self.check(session)?;
         plan.tasks.extend(secret::task(session, &[])?);
+        if self.switched.iter().any(|db| self.wanted.contains(db)) {
+            plan.warnings.push(CLUSTER_CLIENTS.to_owned());
+        }
         for db in self.concerned.iter() {
             let switches = self.switched.contains(db);
             let closes = switches && !self.has_one_shard;

@@ -136,6 +136,9 @@ fn change_databases(
     session.lock()?;
     let Some(change) = change(session) else { return Ok(None) };
     change.require_empty(session.survey())?;
+    if wish.shape.shards > 1 {
+        change.require_unused(session)?;
+    }
     let mut plan = change.plan(session, false)?;
     if session.options.dry_run && !is_shaped {
         plan.warnings.push("The new shards are planned after this step.".to_owned());

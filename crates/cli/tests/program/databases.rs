@@ -249,6 +249,8 @@ fn backups_and_imports_put_each_key_in_its_place_in_another_shape() {
     for words in [vec!["import", &from, &to, "--replace", "--yes"], vec!["compare", &from, &to]] {
         let output = run(&words);
         assert!(output.status.success(), "{output:?}");
+        let is_warned = format!("{output:?}").contains("The target's database 0 is sharded");
+        assert_eq!(is_warned, words[0] == "import", "{output:?}");
     }
     verify(&target[1]);
 }
@@ -261,4 +263,39 @@ fn status_warns_when_the_unsharded_data_nears_the_limit() {
     client(&cluster[0], 0)
         .pipeline((0..50).map(|number| format!("SETRANGE job:{number} 1000000 x")));
     cluster.expect_soon("status @0", 1, &["The unsharded databases (0) take"]);
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_rebalance_lets_the_cache_write_beside_a_full_home_shard() {
+    let cluster = shards(2);
+    cluster.expect("config set @0 maxmemory 30mb maxmemory-policy volatile-lru --yes", 0, &[]);
+    let refusals = |prefix: &str, count: usize| {
+        let writes = (0..count).map(|number| format!("SET {prefix}:{number} page EX 999"));
+        let replies = client(&cluster[0], 1).pipeline_any(writes);
+        replies.iter().filter(|reply| reply.is_error("OOM")).count()
+    };
+    assert_eq!(refusals("old", 20_000), 0);
+    let mut queue = client(&cluster[0], 0);
+    for size in [9000, 100] {
+        let mut jobs = (0..).map(|number| format!("SETRANGE job:{size}:{number} {size} x"));
+        jobs.find(|job| queue.ask_any(job).is_error("OOM"));
+    }
+    assert!(refusals("new", 1000) > 0);
+    cluster.expect_soon("status @0", 1, &["The unsharded databases (0) take"]);
+    cluster.expect("rebalance @0 --yes", 0, &["Move"]);
+    // Only the keys of slot 0 itself are still refused.
+    assert!(refusals("new", 1000) <= 1);
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_file_that_omits_a_database_in_use_does_not_shard_it() {
+    let cluster = shards(2);
+    let mut worker = client(&cluster[0], 0);
+    worker.ask("RPOPLPUSH jobs running");
+    let members = r#""shards": 2, "replicas": 0, "unshardedDatabases": [3]"#;
+    apply(&cluster, 2, members, 1, &["no longer lists it", "Nothing was changed"]);
+    cluster.expect("database shard @0 0 --yes", 0, &[]);
+    apply(&cluster, 2, members, 0, &["database 3 unsharded", "get ASK"]);
 }
