@@ -21,8 +21,8 @@ const INTRODUCTION: &str = "\
 `larder help OPTION` prints one of these options. On a cluster, change them with [`larder cluster config set`](command-line.md#larder-cluster-config-set),
 because `CONFIG SET` changes only one node.
 
-Larder [reads](command-line.md#larder-server) the format of `redis.conf`, and a later line overrides an earlier one, but `save` lines add up. It knows every
-option of Redis 7.0 to 8.8, Valkey 9.1 and KeyDB 6.3. Some of them have [no effect](#appendix-options-without-effect) or are
+Larder [reads](command-line.md#larder-server) the format of `redis.conf`, and a later line overrides an earlier one, but the lines of `save`,
+`key-groups` and `user-limits` add up. It knows every option of Redis 7.0 to 8.8, Valkey 9.1 and KeyDB 6.3. Some of them have [no effect](#appendix-options-without-effect) or are
 [refused](#appendix-refused-options).
 
 `CONFIG SET` cannot change an *immutable* option, and changes a *protected* one only if `enable-protected-configs` allows it.
@@ -89,7 +89,8 @@ pub fn page() -> String {
 fn working_row(row: &Row) -> String {
     let mut takes = takes(row.kind);
     takes.extend(row.synonyms.iter().map(|(other, own)| format!("; `{other}` = {own}")));
-    format!("| {} | {takes} | {} | {} |\n", marked_name(row), shown(row.default), row.about)
+    let anchor = format!("<a id=\"{}\"></a>", row.name);
+    format!("| {} | {takes} | {} | {anchor}{} |\n", marked_name(row), shown(row.default), row.about)
 }
 
 fn appendix_row(row: &Row, reason: &str) -> String {
@@ -127,8 +128,13 @@ pub fn change(change: Change) -> &'static str {
 pub fn takes(kind: Kind) -> String {
     match kind {
         Kind::Bool => "yes, no".to_owned(),
+        // Such a bound is only that of the number's type, and would hide the bounds that matter.
+        Kind::Integer(low, _) if low <= i64::from(i32::MIN) => "integer".to_owned(),
+        Kind::Integer(low, high) if high >= i64::from(i32::MAX) => format!("integer, from {low}"),
         Kind::Integer(low, high) => format!("integer, {low} to {high}"),
         Kind::Octal(low, high) => format!("octal, {low:o} to {high:o}"),
+        Kind::Memory(0, high) if high >= i64::MAX.unsigned_abs() => "memory".to_owned(),
+        Kind::Memory(low, high) if high >= i64::MAX.unsigned_abs() => format!("memory, from {low}"),
         Kind::Memory(low, high) => format!("memory, {low} to {high}"),
         Kind::MemoryOrPercent => "memory, or 0% to 100%".to_owned(),
         Kind::MemoryOrShare => "memory, or 1% to 100%".to_owned(),

@@ -22,7 +22,9 @@ This subcommand runs a server in the foreground, as described [above](#larder). 
 ";
 
 /// Many subcommands have these lists of flags, so the page prints each once, at its end.
-const SHARED: [&str; 2] = ["Address", "Login"];
+const SHARED: [&str; 3] = ["Address", "Login", "Plan"];
+/// The flags of every command that runs a plan. The help lists them among the command's own.
+const PLAN_FLAGS: [&str; 3] = ["-y, --yes", "--dry-run", "--timeout <SECONDS>"];
 
 /// A part of a help text.
 enum Part {
@@ -118,12 +120,27 @@ impl Page {
                     links.push(format!("the [{topic} options](#{topic}-options)"));
                     continue;
                 }
-                Part::List(heading, entries) => flags(&heading, &entries),
+                Part::List(heading, entries) => {
+                    let (of_plan, own): (Vec<_>, Vec<_>) = entries
+                        .iter()
+                        .cloned()
+                        .partition(|(flag, _)| PLAN_FLAGS.contains(&&**flag));
+                    if of_plan.len() == PLAN_FLAGS.len() && self.shares("Plan", &of_plan) {
+                        links.push("the [plan options](#plan-options)".to_owned());
+                        if own.is_empty() { String::new() } else { flags(&heading, &own) }
+                    } else {
+                        flags(&heading, &entries)
+                    }
+                }
             };
             self.text += &text;
         }
-        if !links.is_empty() {
-            self.text += &format!("\nIt also takes {}.\n", links.join(" and "));
+        match links.as_slice() {
+            [] => {}
+            [only] => self.text += &format!("\nIt also takes {only}.\n"),
+            [others @ .., last] => {
+                self.text += &format!("\nIt also takes {} and {last}.\n", others.join(", "));
+            }
         }
         for word in &inner {
             self.add(&[words, &[word.as_str()]].concat());

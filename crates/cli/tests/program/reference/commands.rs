@@ -42,7 +42,7 @@ const GROUPS: [(&str, &str); 19] = [
 
 #[test]
 fn the_page_of_commands_is_current() {
-    let mut groups: BTreeMap<&str, BTreeMap<String, String>> = BTreeMap::new();
+    let mut groups: BTreeMap<&str, BTreeMap<(bool, String), String>> = BTreeMap::new();
     for (name, row) in table() {
         let name = name.replace('|', " ").to_ascii_uppercase();
         let is_container = row.usage.is_empty() && !row.subcommands.is_empty() && row.arity < -1;
@@ -52,7 +52,8 @@ fn the_page_of_commands_is_current() {
         // A heading gives each command an anchor, and its own result in the site's search.
         let entry =
             format!("\n### {name}\n\n`{syntax}`\n\n{summary} ACL categories: `{categories}`.\n");
-        groups.entry(row.group.name()).or_default().insert(name, entry);
+        let is_internal = name.contains("._");
+        groups.entry(row.group.name()).or_default().insert((is_internal, name), entry);
     }
     let mut page = head("Commands", "the command table", INTRODUCTION);
     for (group, title) in GROUPS {
