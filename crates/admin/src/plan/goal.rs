@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 
 use larder_base::Slot;
-use larder_cluster::layout::Node;
+use larder_cluster::layout::{Layout, Node};
 use larder_cluster::{NodeId, SlotSet};
 
 use super::balance;
@@ -59,7 +59,7 @@ pub(super) fn reach(draft: &mut Draft, goal: &Goal<'_>) {
     let mut spares: Vec<NodeId> = spares.iter().copied().chain(freed).collect();
     // The home shard cannot close. If all its nodes leave, it passes to a node of a shard that has closed in its place.
     if let Some(primary) = draft.layout.home().map(|node| node.id).filter(|id| leaving.contains(id))
-        && let Some(node) = spares.pop()
+        && let Some(node) = spares.pop().or_else(|| surplus_for_home(&draft.layout, leaving))
     {
         draft.push(Step::Replicate { node, primary });
         draft.push(Step::FailOver(node, FailoverMode::Coordinated));
@@ -74,6 +74,20 @@ pub(super) fn reach(draft: &mut Draft, goal: &Goal<'_>) {
     if !leaving.is_empty() {
         draft.push(Step::Forget(leaving.to_vec()));
     }
+}
+
+/// A node for a home shard whose nodes all leave, from a shard that is larger than it. An interrupted removal leaves such a shard
+/// behind, because the nodes of the shard that it has closed follow their slots.
+pub(super) fn surplus_for_home(layout: &Layout, leaving: &[NodeId]) -> Option<NodeId> {
+    let home = layout.home()?.id;
+    let members = |primary| layout.replicas_of(primary).chain(layout.node(primary));
+    if members(home).any(|node| stays(node, leaving)) {
+        return None;
+    }
+    let staying = |primary| members(primary).filter(move |node| stays(node, leaving));
+    let largest = layout.owners().max_by_key(|owner| staying(owner.id).count())?.id;
+    let replica = staying(largest).find(|node| node.id != largest)?;
+    (staying(largest).count() > members(home).count()).then_some(replica.id)
 }
 
 /// Brings each receiver up to an equal share of the slots, at the expense of the largest shards.

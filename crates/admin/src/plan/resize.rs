@@ -6,7 +6,7 @@ use larder_cluster::layout::{Layout, Node, ranges_text};
 use larder_cluster::{NodeId, SlotSet};
 
 use super::draft::{Draft, Step, stays};
-use super::goal::{Goal, reach};
+use super::goal::{Goal, reach, surplus_for_home};
 use super::placement::{choose_primaries, spread_primaries};
 use super::sizes::{self, WantedSizes};
 
@@ -179,7 +179,8 @@ fn shards_to_close(
     wanted: Option<usize>,
 ) -> Result<Vec<NodeId>, Refusal> {
     let owners = closing_order(layout, old);
-    let possible = owners.iter().filter(|owner| staying(layout, owner.id, old) > 0).count();
+    let possible = owners.iter().filter(|owner| staying(layout, owner.id, old) > 0).count()
+        + usize::from(surplus_for_home(layout, old).is_some());
     let has_replica =
         |owner: &&Node| layout.replicas_of(owner.id).any(|node| !node.health.is_down());
     let kept = match wanted {
