@@ -32,7 +32,7 @@ pub(super) fn vacate_home(shards: &mut [Shard]) {
         .collect();
     for (taker, remaining) in takers.iter().zip((1..=takers.len()).rev()) {
         let Ok([home, taker]) = shards.get_disjoint_mut([home, *taker]) else { continue };
-        let amount = home.weight(BYTES) / remaining as f64;
+        let amount = if remaining == 1 { f64::MAX } else { home.weight(BYTES) / remaining as f64 };
         let chosen = taker.accept(&home.offer(BYTES, amount), BYTES, amount);
         home.give(taker, &chosen);
     }

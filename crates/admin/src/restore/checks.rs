@@ -89,7 +89,8 @@ pub fn tags_warning(session: &mut Session, source: &Source, planned: &Map) -> Op
 pub fn split_warning(source: &Source, shards: usize) -> Option<String> {
     let was_whole =
         source.files() == 1 || source.backups.iter().any(|it| it.manifest.shards.len() == 1);
-    let is_spread = source.databases.iter().any(|db| !source.unsharded.has(*db));
+    let is_spread =
+        source.unsharded.is_empty() || source.databases.iter().any(|db| !source.unsharded.has(*db));
     (was_whole && is_spread && shards > 1).then(|| {
         format!(
             "These keys were on one shard, and the target has {shards}. {CROSS_SLOT_WARNING} On the forwarding port, \

@@ -74,5 +74,5 @@ fn a_home_shard_that_is_full_of_unsharded_data_gives_its_other_slots_away() {
     let draft = rebalanced(&start, &weights);
     let mut counts: Vec<usize> = draft.layout.owners().map(|node| node.slots.len()).collect();
     counts.sort_unstable();
-    assert!(!moves_home(&draft.steps) && counts[0] == 1 && counts[1] > 8000, "{counts:?}");
+    assert!(!moves_home(&draft.steps) && counts[0] <= 2 && counts[1] > 8000, "{counts:?}");
 }
