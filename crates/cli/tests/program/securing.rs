@@ -29,7 +29,7 @@ fn check_refuses_what_the_start_refuses() {
         (format!("cluster-port {port}"), "twice"),
         (format!("reader-tls-port {second}"), "needs tls-cert-file"),
         ("tls-cluster yes".to_owned(), "needs tls-port"),
-        ("port 60000".to_owned(), "too high"),
+        ("port 65000".to_owned(), "too high"),
         ("dir /absent/folder".to_owned(), "chdir"),
         ("logfile absent/log".to_owned(), "absent/log"),
         ("aclfile absent.acl".to_owned(), "absent.acl"),

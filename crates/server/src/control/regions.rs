@@ -34,7 +34,7 @@ const REGION: &[Command] = &[
         flags: ADMIN.or(Flags::MAY_REPLICATE),
         complexity: "O(N) where N is the number of keys, when the server joins a group.",
         summary: "Sets the regions and prefixes of this server's group of regions.",
-        usage: "settings [MERGE|DROP]",
+        usage: "settings [MERGE | DROP]",
         ..BASE.with(
             Rules::LOCAL.and(Special::Logged).and(Special::Reveals).stands_for(&["replicaof"]),
         )

@@ -13,8 +13,8 @@ const JOINED_BYTES_MAX: usize = 32 * KIB;
 
 /// The send queue of one link.
 ///
-/// Push each [`Action::Send`](super::Action::Send). While the socket takes bytes, write [`SendQueue::front`] and tell how
-/// much was taken. If `push` fails, close the link and report [`Event::Overflowed`](super::Event::Overflowed): the core connects again.
+/// Push each [`Action::Send`](crate::membership::Action::Send). While the socket takes bytes, write [`SendQueue::front`] and tell how
+/// much was taken. If `push` fails, close the link and report [`Event::Overflowed`](crate::membership::Event::Overflowed): the core connects again.
 #[derive(Clone, Debug)]
 pub struct SendQueue {
     control: VecDeque<Frame>,

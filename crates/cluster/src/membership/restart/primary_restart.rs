@@ -113,7 +113,7 @@ impl Core {
         })
     }
 
-    /// The reply to `REPLCONF larder-node`. Send an [`Event::Data`](super::Event::Data) first.
+    /// The reply to `REPLCONF larder-node`. Send an [`Event::Data`](crate::membership::Event::Data) first.
     ///
     /// # Errors
     /// The error reply.

@@ -141,7 +141,7 @@ impl Core {
         self.shard_offset() > 0 && !self.data.slots_with_keys.is_empty()
     }
 
-    /// Whether this replica may send PSYNC to the server of the last [`Event::Source`](super::Event::Source).
+    /// Whether this replica may send PSYNC to the server of the last [`Event::Source`](crate::membership::Event::Source).
     ///
     /// # Errors
     /// Why it must close the link and try again later.

@@ -1,4 +1,4 @@
-//! The unsharded databases as settings of a cluster. Each entry is named after a database's number, and holds its [`Mode`].
+//! The unsharded databases as settings of a cluster. Each entry is named after a database's number, and holds its `Mode`.
 //!
 //! A database changes its kind only while that changes the place of no key: with one shard, or while it is closed and empty. The
 //! list has a copy in nodes.conf, which holds for a database without an entry, as after the loss of the settings file.
