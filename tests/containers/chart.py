@@ -21,9 +21,9 @@ import manifests
 import redis
 import rendering
 import yaml
-from control_plane import CORE, HOST, NAMESPACE, ControlPlane, Object
+from control_plane import CORE, NAMESPACE, ControlPlane, Object
 from kubelet import ZONES, Kubelet, Pod
-from name_server import NameServer
+from name_server import serve_names
 from release import CHART, Checker, Release
 from sandbox import Sandbox, ip, until
 
@@ -396,9 +396,7 @@ def main(program: str, tools: str, helm3: str, *names: str) -> None:
         kubelet = Kubelet(sandbox, plane)
         proxy_image = yaml.safe_load(Path(CHART, "values.yaml").read_text())["haproxy"]["image"]
         sandbox.add_image(proxy_image, shutil.which("haproxy"), "haproxy")
-        # HAProxy needs a name server, because it reads /etc/hosts only at its start.
-        (sandbox.root / "etc/resolv.conf").write_text(f"nameserver {HOST}\n")
-        NameServer(lambda name: [one.address for one in sandbox.containers if one.process and name in one.names]).start()
+        serve_names(sandbox)
         print("helm")
         try:
             plane.start()

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import redis
 import yaml
-from name_server import NameServer
+from name_server import serve_names
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 from sandbox import PACKAGING, Container, Sandbox, until
@@ -387,7 +387,7 @@ def main(program, *names):
     with tempfile.TemporaryDirectory() as folder:
         sandbox = Sandbox(program, Path(folder))
         sandbox.add_image("haproxy", shutil.which("haproxy"), "haproxy")
-        NameServer(sandbox).start()
+        serve_names(sandbox)
         for run in [loopback, compose, recommended, hostnames, kubernetes]:
             if names and run.__name__ not in names:
                 continue

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable
 
 from control_plane import HOST
+from sandbox import Sandbox
 
 HEADER_BYTES = 12
 TYPE_A = 1
@@ -35,3 +36,9 @@ class NameServer(threading.Thread):
         record = struct.pack("!HHHIH", 0xC000 | HEADER_BYTES, TYPE_A, 1, 5, 4)
         header = query[:2] + struct.pack("!5H", 0x8180, 1, len(addresses), 0, 0)
         return header + query[HEADER_BYTES : at + 5] + b"".join(record + socket.inet_aton(one) for one in addresses)
+
+
+def serve_names(sandbox: Sandbox) -> None:
+    """Answers for the running containers. HAProxy needs that, because it reads /etc/hosts only at its start."""
+    (sandbox.root / "etc/resolv.conf").write_text(f"nameserver {HOST}\n")
+    NameServer(lambda name: [one.address for one in sandbox.containers if one.process and name in one.names]).start()
