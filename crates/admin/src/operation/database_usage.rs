@@ -37,7 +37,7 @@ pub struct Database {
 /// One kind of request with keys of several slots.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Request {
-    /// Who has sent it.
+    /// The user that sent the request.
     pub user: String,
     /// The command, in upper case.
     pub command: String,
