@@ -50,6 +50,8 @@ pub(crate) enum Flaw {
     GrantIsForgotten,
     LoadingNodeConfirmsRestart,
     LoadingNodeVotesForAnyCopy,
+    // These only keep a shard down, or without its replica.
+    StandstillEndsCandidacy,
 }
 
 #[cfg(test)]

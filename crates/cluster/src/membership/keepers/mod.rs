@@ -32,6 +32,7 @@ use super::query::Value;
 use crate::bus::{self, Body, ExtensionSet, Header, status};
 use crate::node_id::NodeId;
 use crate::replication::Position;
+use crate::roster::flaws::{self, Flaw};
 use crate::roster::{Agent, Facts, Message, Mode, Output, Request, Saved};
 use crate::slot_import::render_slots;
 
@@ -68,6 +69,10 @@ impl Core {
         let me = &self.members.me;
         // A member that is loading will report its offset, so the wait for a silent one has not begun.
         let awaits_load = self.keepers.agent.is_comparing() && self.has_loading_copy();
+        // Only a primary has a role to confirm after a standstill. A replica that gave up its candidacy after each slow save
+        // would never be elected.
+        let has_role = me.is_primary() || flaws::has(Flaw::StandstillEndsCandidacy);
+        let is_cut_off = self.is_in_minority() || has_role && self.is_cut_off();
         Facts {
             now: self.now,
             timeout_ms: self.timeout(),
@@ -77,7 +82,7 @@ impl Core {
             history: self.data.history,
             syncs: self.data.syncs,
             has_aof: self.data.has_aof,
-            is_fit: !self.is_cut_off() && !self.is_recovering() && !awaits_load,
+            is_fit: !is_cut_off && !self.is_recovering() && !awaits_load,
             may_stand: !self.settings.replica_no_failover
                 && !self.election.is_ending()
                 && !self.data.cannot_save,
