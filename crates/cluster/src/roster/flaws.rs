@@ -52,6 +52,7 @@ pub(crate) enum Flaw {
     LoadingNodeVotesForAnyCopy,
     // These only keep a shard down, or without its replica.
     StandstillEndsCandidacy,
+    GuardedPrimaryIgnoresLostMajority,
 }
 
 #[cfg(test)]

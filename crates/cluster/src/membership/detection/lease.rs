@@ -126,12 +126,17 @@ impl Core {
             && !flaws::has(Flaw::EqualNumbersMeanEqualRosters)
     }
 
-    /// The keepers, if this node is a primary whose lease they give.
-    fn own_keepers(&self) -> impl Iterator<Item = &Node> {
-        let applies = self.members.me.owns_slots() && !self.is_guarded();
-        let roster = self.keepers.agent().roster().filter(|_| applies);
+    /// The keepers, if this node is a primary that serves only while they answer.
+    fn confirming_keepers(&self) -> impl Iterator<Item = &Node> {
+        let roster = self.keepers.agent().roster().filter(|_| self.members.me.owns_slots());
         let ids = roster.into_iter().flat_map(|roster| &roster.keepers);
         ids.filter_map(|id| self.members.get(self.members.key_of(*id)?))
+    }
+
+    /// The same, if they also wait for the end of its lease. In no-loss mode its successor does.
+    fn own_keepers(&self) -> impl Iterator<Item = &Node> {
+        let is_guarded = self.is_guarded();
+        self.confirming_keepers().filter(move |_| !is_guarded)
     }
 
     /// Whether the keepers end this primary's lease before they choose another, so that it need not stop for every candidate.
@@ -146,8 +151,9 @@ impl Core {
             node.key == self.members.me.key
                 || node.ping_sent.is_none_or(|at| self.since(at) <= self.ping_timers().lease())
         };
-        self.own_keepers().next().is_some()
-            && self.own_keepers().filter(answers).count() < self.lease_quorum()
+        self.confirming_keepers().next().is_some()
+            && !(flaws::has(Flaw::GuardedPrimaryIgnoresLostMajority) && self.is_guarded())
+            && self.confirming_keepers().filter(answers).count() < self.lease_quorum()
     }
 
     /// Whether the keepers may choose another primary for this node's shard at any moment.
