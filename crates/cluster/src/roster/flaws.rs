@@ -53,6 +53,8 @@ pub(crate) enum Flaw {
     // These only keep a shard down, or without its replica.
     StandstillEndsCandidacy,
     GuardedPrimaryIgnoresLostMajority,
+    MisledReplicaStays,
+    FormerPrimaryStaysEmpty,
 }
 
 #[cfg(test)]

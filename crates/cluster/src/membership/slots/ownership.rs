@@ -11,6 +11,7 @@ use crate::membership::core::Core;
 use crate::membership::event::LinkId;
 use crate::membership::node::{Node, NodeKey, NodeRole};
 use crate::node_id::NodeId;
+use crate::roster::flaws::{self, Flaw};
 
 /// A slot that its owner has released stays free for at least this long, so that the node that got it can claim it.
 const ABANDONED_MS: i64 = 300;
@@ -149,8 +150,19 @@ impl Core {
         };
         let lost = self.take_claims(claimant, claim, Some(my_primary));
         let left = self.members.get(my_primary).map_or(0, |node| node.slots.len());
-        let follows = self.settings.allow_replica_migration || claim.slots.len() == lost.len();
-        if !lost.is_empty() && left == 0 && follows {
+        // A successor may have further slots, which a power cut has taken from this node's nodes.conf.
+        let is_successor =
+            self.shares_shard(claimant) && !flaws::has(Flaw::FormerPrimaryStaysEmpty);
+        let follows = self.settings.allow_replica_migration
+            || claim.slots.len() == lost.len()
+            || is_successor;
+        // A late message from before the claimant's promotion can lead this replica back to the former primary, which may be dead.
+        let was_misled = my_primary != me
+            && claim.followed == Some(my_primary)
+            && self.shares_shard(claimant)
+            && self.members.get(claimant).is_some_and(Node::owns_slots)
+            && !flaws::has(Flaw::MisledReplicaStays);
+        if left == 0 && (!lost.is_empty() && follows || was_misled) {
             let id = self.members.get(claimant).map(|node| node.id.to_string());
             let line = format!(
                 "Configuration change detected. Reconfiguring myself as a replica of {}",
