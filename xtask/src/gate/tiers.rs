@@ -176,10 +176,10 @@ pub const CI: Tier = Tier {
             &[
                 Cargo(
                     "LARDER_SIM_FIRST=20 LARDER_SIM_SEEDS=180 test --lib -- \
-                 clusters_survive_random_faults failover_keeps_its_promises",
+                 clusters_survive_random_faults failover_keeps_its_promises no_loss_survives_storms",
                 ),
                 Cargo("LARDER_SIM_FIRST=8 LARDER_SIM_SEEDS=30 test --lib -- loading_voters_break unequal_timeouts_give"),
-                Cargo("test --lib -- --ignored sim::large::a_large_cluster every_broken_variant_of_failover"),
+                Cargo("test --lib -- --ignored sim::large::a_large_cluster catch_every_broken_variant"),
             ],
         )
         .covering(&[paths::CLUSTER_CRATE])

@@ -133,8 +133,9 @@ pub fn for_each_seed(count: u64, run: fn(u64, bool) -> Result<(), String>) {
     let first = variable("LARDER_SIM_FIRST").unwrap_or(0);
     let seeds = first..first + variable("LARDER_SIM_SEEDS").unwrap_or(count);
     let failed = seeds.filter_map(|seed| Some(format!("seed {seed}: {}", run(seed, false).err()?)));
-    let failed: Vec<String> = failed.collect();
-    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    // A long run shows each failure at once.
+    let count = failed.inspect(|why| println!("{why}")).count();
+    assert_eq!(count, 0, "so many seeds have failed");
 }
 
 #[test]

@@ -206,6 +206,12 @@ impl Core {
         Some(conf.render())
     }
 
+    /// For the checks of the simulator.
+    #[cfg(test)]
+    pub(crate) const fn agent(&self) -> &Agent {
+        &self.keepers.agent
+    }
+
     /// The state of keepers and no-loss mode; `None` while keepers are off.
     #[must_use]
     pub fn roster_status(&self) -> Option<RosterStatus> {

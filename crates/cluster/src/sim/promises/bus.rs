@@ -4,14 +4,25 @@ use std::collections::VecDeque;
 
 use super::machine::{Save, Stream, host, machine_at, random_id};
 use super::network::{Connection, End, Packet};
+use super::setup::Mode;
 use super::world::World;
+use crate::bus::{self, Body, Decoded};
 use crate::membership::{Action, Event, Lasting, LinkId, LogLevel};
 use crate::replication::Position;
+use crate::roster;
 
 /// A connection attempt that gets no answer is repeated after this time, as by TCP.
 const RETRY_MS: i64 = 1000;
 /// The bus answers pings during a save that takes longer.
 const USUAL_SAVE_MS: i64 = 300;
+
+fn announces_roster(frame: &[u8]) -> bool {
+    let Ok(Decoded::Full(bus::Message { body: Body::Roster(bytes), .. })) = bus::decode(frame)
+    else {
+        return false;
+    };
+    matches!(roster::Message::decode(&bytes), Some(roster::Message::Chosen(_)))
+}
 
 impl World {
     /// Whether packets pass from one machine to another, on a connection that `caller` has opened.
@@ -19,8 +30,13 @@ impl World {
         let callee = from + to - caller;
         self.machines[from].has_power
             && self.machines[to].has_power
+            && !self.is_rejected(from, to)
             && !self.cuts.contains(&(caller, callee))
             && !self.drops.contains(&(from, to))
+    }
+
+    fn is_rejected(&self, one: usize, other: usize) -> bool {
+        [one, other].iter().any(|it| self.machines.get(*it).is_some_and(|it| it.rejects))
     }
 
     pub fn can_call(&self, caller: usize, callee: usize) -> bool {
@@ -53,9 +69,12 @@ impl World {
     fn connect(&mut self, connection: &mut Connection) {
         let [caller, callee] = &mut connection.ends;
         let Some(link) = caller.link else { return };
-        if callee.machine >= self.machines.len() || !self.can_call(caller.machine, callee.machine) {
+        let is_rejected = self.is_rejected(caller.machine, callee.machine);
+        let is_reached =
+            callee.machine < self.machines.len() && self.can_call(caller.machine, callee.machine);
+        if !is_reached && !is_rejected {
             connection.attempt = Some(self.now + RETRY_MS);
-        } else if self.machines[callee.machine].process.is_none() {
+        } else if is_rejected || self.machines[callee.machine].process.is_none() {
             caller.link = None;
             self.post(caller.machine, Event::Refused(link));
         } else {
@@ -71,10 +90,19 @@ impl World {
 
     fn deliver(&mut self, connection: &mut Connection, side: usize) {
         let [caller, from, to] = [0, 1 - side, side].map(|side| connection.ends[side].machine);
-        while connection.ends[side].arriving.front().is_some_and(|(at, _)| *at <= self.now)
+        if self.is_rejected(from, to) && !connection.ends[side].arriving.is_empty() {
+            connection.ends[side].arriving.clear();
+            if let Some(link) = connection.ends[1 - side].link.take() {
+                self.post(from, Event::Closed(link));
+            }
+        }
+        let due = self.now - self.machines[to].extra_delay_ms;
+        while connection.ends[side].arriving.front().is_some_and(|(at, _)| *at <= due)
             && self.passes(caller, from, to)
         {
             match (connection.ends[side].arriving.pop_front(), connection.ends[side].link) {
+                (Some((_, Packet::Bytes(bytes))), Some(_))
+                    if self.machines[to].misses_rosters && announces_roster(&bytes) => {}
                 (Some((_, Packet::Bytes(bytes))), Some(link)) => {
                     self.post(to, Event::Received { link, bytes: bytes.to_vec() });
                 }
@@ -146,6 +174,7 @@ impl World {
         let (now, arrival) = (self.now, self.arrival());
         let this = &mut self.machines[machine];
         let (hangs, fsync_ms) = (this.hangs(), this.fsync_ms);
+        let syncs = this.syncs;
         let process = this.process.as_mut().expect("it runs");
         match action {
             Action::Persist { text, lasting, is_awaited } => {
@@ -204,25 +233,28 @@ impl World {
             }
             Action::PauseWrites { until } => {
                 process.paused_until = until;
+                // Without keepers the pause ends by its timeout, even if faults have only delayed the news of the successor.
+                self.audit.may_split |= self.setup.mode == Mode::Votes && !self.audit.is_lossless;
                 self.tell(machine, None);
             }
             Action::ResumeWrites => {
                 (process.paused_until, process.drains_until) = Default::default()
             }
-            Action::Drain { until } if !self.setup.syncs => process.drains_until = until,
+            Action::Drain { until } if !syncs => process.drains_until = until,
             Action::AwaitOffset(offset) => process.awaited_offset = Some(offset),
             Action::Route(table) => process.table = table,
-            Action::Reply { result, .. } => self.reply = Some(result.map_err(|error| error.0)),
+            Action::Reply { ticket, result } => {
+                self.replies.insert(ticket, result.map_err(|error| error.0));
+            }
+            Action::Obey(orders) => self.obey(machine, orders),
+            Action::DeleteSlots(slots) => self.delete_slots(machine, &slots),
+            Action::DropImport(about) => self.drop_import(machine, &about),
             Action::Log(level, line) if level >= LogLevel::Notice => self.log(machine, &line),
-            Action::DeleteSlots(_)
-            | Action::DeleteAll
-            | Action::DropImport(_)
-            | Action::Resolve(_) => {
+            Action::DeleteAll | Action::Resolve(_) => {
                 self.audit.fail(format!("node {machine} wants {action:?}"));
             }
             Action::Drain { .. }
             | Action::Log(..)
-            | Action::Obey(_)
             | Action::LeaveRegion
             | Action::SettingsSummaryChanged
             | Action::SettingsReceived { .. }

@@ -1,7 +1,8 @@
 //! The promises, judged by what has really happened and not by what the nodes believe.
 
 use super::audit::Shard;
-use super::machine::{Write, slot_of};
+use super::journal::{Write, slot_of};
+use super::setup::Mode;
 use super::world::World;
 use crate::node_id::NodeId;
 use crate::replication::SyncState;
@@ -20,7 +21,7 @@ impl World {
         (0..self.machines.len()).find(|it| self.machines[*it].acknowledges(shard, self.now))
     }
 
-    fn healing_ms(&self) -> i64 {
+    pub fn healing_ms(&self) -> i64 {
         let setup = &self.setup;
         let saves = SAVES_MAX * self.audit.fsync_ms_max.max(setup.fsync_ms);
         // The pause of a planned failover that has failed comes first.
@@ -116,7 +117,8 @@ impl World {
         if keeps {
             self.log(replica, &format!("sets its AOF aside, which has lost writes: {loses}"));
         }
-        match loses && !keeps {
+        // Without keepers, flags stand in for the comparison. In no-loss mode, such writes were never acknowledged.
+        match loses && !keeps && self.setup.mode == Mode::Keepers {
             true => Err(format!("node {replica} gives up writes without setting its AOF aside")),
             false => Ok(()),
         }
@@ -132,7 +134,11 @@ impl World {
         if let Some(why) = self.audit.failure.take() {
             return Err(why);
         }
-        for shard in 0..self.setup.shards {
+        for machine in 0..self.machines.len() {
+            self.observe_roster(machine)?;
+        }
+        self.check_no_loss()?;
+        for shard in (0..self.setup.shards).filter(|_| self.setup.mode != Mode::NoLoss) {
             let serving = self.machines.iter().filter(|it| it.acknowledges(shard, self.now));
             if serving.count() > 1 && !self.audit.may_split && !self.audit.has_forgotten_vote {
                 return Err(format!("two primaries acknowledge writes to shard {shard}"));
@@ -154,7 +160,9 @@ impl World {
             has_all && it.save.is_none() && now >= it.rewrites_until && this.disk_fault.is_none()
         });
         let pretends = this.running().is_some_and(|it| {
-            it.save.is_none()
+            it.core.has_keepers()
+                && !this.misses_rosters
+                && it.save.is_none()
                 && it.table.state == ClusterState::Ok
                 && !it.table.own_slots.is_empty()
                 && this.clock(now) >= it.deadline
@@ -166,7 +174,10 @@ impl World {
             (is_in_sync && is_healthy).then(|| member.in_sync_since.unwrap_or(now));
         member.disk_fault_at = this.disk_fault.map(|_| now).or(member.disk_fault_at);
         member.honest_at = if pretends { member.honest_at } else { now };
-        match now - member.honest_at > this.timers().timeout() + self.audit.fsync_ms_max {
+        // A firewall that rejects connections ends the lease early, and the next ping may be unanswered only a quarter of a timeout later.
+        let is_stormy = self.setup.mode == Mode::NoLoss;
+        let patience = this.timers().timeout() + if is_stormy { this.timers().ping() } else { 0 };
+        match now - member.honest_at > patience + self.audit.fsync_ms_max {
             true => Err(format!("node {machine} has no lease, and says that it serves")),
             false => Ok(()),
         }
@@ -183,13 +194,19 @@ impl World {
             |machine: &usize| &self.machines[*machine].process.as_ref().expect("it runs").core;
         let rosters = healthy.iter().filter_map(|it| core(it).roster_status());
         let Some(roster) = rosters.max_by_key(|roster| roster.number) else { return Ok(()) };
-        let saves_in_time = |it: &&usize| self.machines[**it].fsync_ms <= self.setup.timeout;
+        // In no-loss mode a new primary must drop its predecessor, which takes three saves, before it gives up after a timeout.
+        let save_ms_max = self.setup.timeout / if self.setup.mode == Mode::NoLoss { 4 } else { 1 };
+        let saves_in_time = |it: &&usize| self.machines[**it].fsync_ms <= save_ms_max;
         let keepers = healthy.iter().filter(|it| roster.keepers.contains(&core(it).my_id()));
         let keepers = keepers.filter(saves_in_time);
         let probation = self.machines[0].timers().probation() + self.healing_ms();
         let may_lead = |machine: &&usize| {
             let member = &self.audit.members[**machine];
-            member.may_lead
+            let has_data = match self.setup.mode {
+                Mode::NoLoss => self.living_members(shard).contains(machine),
+                Mode::Keepers | Mode::Votes => member.may_lead,
+            };
+            has_data
                 && self.machines[**machine].shard == Some(shard)
                 && member.disk_fault_at.is_none_or(|at| self.now - at > probation)
         };
@@ -227,9 +244,11 @@ impl World {
         for machine in self.members() {
             let this = &self.machines[machine];
             let process = this.running().expect("all members run");
-            let roster =
-                process.core.roster_status().ok_or(format!("node {machine} has no roster"))?;
-            if !roster.keepers.iter().all(|id| ids.contains(id))
+            let roster = process.core.roster_status();
+            let has_keepers = roster
+                .as_ref()
+                .is_some_and(|roster| roster.keepers.iter().all(|id| ids.contains(id)));
+            if has_keepers == (self.setup.mode == Mode::Votes)
                 || process.table.state != ClusterState::Ok
             {
                 return Err(format!("node {machine} is {:?} with {roster:?}", process.table.state));
@@ -251,7 +270,10 @@ impl World {
                 return Err(format!("node {machine} is no in-sync replica of {primary}"));
             }
         }
-        Ok(())
+        match self.setup.mode {
+            Mode::NoLoss => self.check_all_are_members(),
+            Mode::Keepers | Mode::Votes => Ok(()),
+        }
     }
 
     /// Waits for that state, and for all files to have the writes so far. These must never be lost.
@@ -259,10 +281,17 @@ impl World {
         self.audit.changed_at = self.now;
         // A keeper that is gone for good is replaced after ten node timeouts.
         self.run_until("the cluster heals", 2 * self.healing_ms(), World::check_whole)?;
+        if !std::mem::take(&mut self.audit.no_loss.waived).is_empty() {
+            self.audit.no_loss.since = Some(self.now);
+        }
+        let healed_at = self.now;
         self.run(200)?;
         let last: Vec<Write> = self.audit.shards.iter().map(|shard| shard.last).collect();
         self.run(SETTLED_MS + 2 * self.audit.fsync_ms_max.max(self.setup.fsync_ms))?;
         self.run_until("the cluster stays whole", self.healing_ms(), World::check_whole)?;
+        if self.setup.mode == Mode::NoLoss {
+            self.check_written_after(healed_at)?;
+        }
         for (shard, last) in last.into_iter().enumerate() {
             if self.contains(self.audit.shards[shard].last, last) {
                 self.audit.shards[shard].safe = last;
@@ -271,7 +300,10 @@ impl World {
         let audit = &mut self.audit;
         (audit.is_lossless, audit.has_consent, audit.may_split) = (false, false, false);
         (audit.has_forgotten_vote, audit.has_lost_folder) = (false, false);
-        audit.members.iter_mut().for_each(|member| member.has_old_files = false);
+        for member in &mut audit.members {
+            member.has_old_files = false;
+            member.has_short_aof = false;
+        }
         audit.fsync_ms_max = self.setup.fsync_ms;
         Ok(())
     }

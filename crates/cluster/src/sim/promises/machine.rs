@@ -3,36 +3,21 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use larder_base::Rng;
 use larder_base::time::Millis;
-use larder_base::{Rng, Slot};
 
-use crate::SlotSet;
+use super::acknowledgements::{Downlink, Uplink};
+use super::clients::Reply;
+use super::journal::{Key, Write};
+use super::moves::{Job, Message};
+use super::setup::Setup;
 use crate::fence::{self, Access, WhenDown};
 use crate::membership::{Action, Core, DataReport, Event, Settings};
 use crate::policy;
-use crate::replication::{Offset, Position, ReplicationHistory, ReplicationId};
+use crate::replication::{Position, ReplicationHistory, ReplicationId};
+use crate::roster::Ledger;
 use crate::routing::{Role, RoutingTable};
 use crate::timers::Timers;
-
-/// The size of every write in the replication stream.
-const WRITE_BYTES: u64 = 10;
-
-/// An acknowledged write. All writes form a tree, and a copy of a shard is the path from the root to one of them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Write {
-    /// Its place in the world's list. The root stands for no data.
-    pub number: usize,
-    pub parent: usize,
-    pub depth: u64,
-    pub shard: usize,
-    pub at: i64,
-}
-
-impl Write {
-    pub const fn offset(self) -> Offset {
-        Offset(self.depth * WRITE_BYTES)
-    }
-}
 
 /// The content of an AOF.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,10 +47,16 @@ pub enum Stream {
     Down {
         retry_at: i64,
     },
+    /// In no-loss mode: it waits for the core's reply to this ticket, which has its credentials.
+    Introducing {
+        ticket: u64,
+    },
     /// A snapshot is on its way, and is followed by the writes since.
     Copying {
         source: (usize, u64),
         snapshot: Aof,
+        /// What the snapshot tells the replica's core.
+        events: Vec<Event>,
         ends: i64,
     },
     /// The writes in the socket, each with the moment of its arrival.
@@ -120,6 +111,14 @@ pub struct Process {
     pub replicated: Write,
     pub replicas_keep_up: bool,
     pub has_unreplicated_writes: bool,
+    pub ledger: Ledger,
+    /// The replies that wait at the commit gate.
+    pub replies: Vec<Reply>,
+    pub uplink: Option<Uplink>,
+    pub downlinks: Vec<Downlink>,
+    pub export: Option<Job>,
+    pub import: Option<Job>,
+    pub move_messages: Vec<Message>,
 }
 
 #[derive(Clone)]
@@ -131,6 +130,9 @@ pub struct Machine {
     pub is_removed: bool,
     /// The speed of its clock, in thousandths.
     pub rate: i64,
+    /// `appendonly yes`, and `appendfsync always`.
+    pub has_aof: bool,
+    pub syncs: bool,
     pub files: Files,
     /// The files that a power cut leaves.
     pub synced: Files,
@@ -143,18 +145,22 @@ pub struct Machine {
     pub is_frozen: bool,
     /// Its replication link stays up, but carries nothing.
     pub lags: bool,
+    /// Packets of the bus need so much longer to reach it.
+    pub extra_delay_ms: i64,
+    /// A firewall resets its connections, and refuses new ones.
+    pub rejects: bool,
+    /// The messages that announce a new roster do not reach it.
+    pub misses_rosters: bool,
+    pub gets_only_reads: bool,
     pub fsync_ms: i64,
+    /// Until then no sync of the AOF ends.
+    pub aof_stalls_until: i64,
     pub disk_fault: Option<(DiskFault, i64)>,
     pub next_inbound: u64,
 }
 
 pub fn random_id(rng: &mut Rng) -> ReplicationId {
     ReplicationId::from_bits(std::array::from_fn(|_| rng.next_u64().to_le_bytes()[0]))
-}
-
-/// A slot that belongs to a shard, whatever the number of shards is.
-pub fn slot_of(shard: usize) -> Slot {
-    Slot::new(u16::try_from(shard * 1000).unwrap()).unwrap()
 }
 
 impl Process {
@@ -189,6 +195,13 @@ impl Process {
             replicated: last,
             replicas_keep_up: false,
             has_unreplicated_writes: false,
+            ledger: Ledger::default(),
+            replies: Vec::new(),
+            uplink: None,
+            downlinks: Vec::new(),
+            export: None,
+            import: None,
+            move_messages: Vec::new(),
         }
     }
 
@@ -211,17 +224,15 @@ impl Process {
     }
 }
 
-pub fn slots_of(last: Write) -> SlotSet {
-    (last.depth > 0).then(|| slot_of(last.shard)).into_iter().collect()
-}
-
 impl Machine {
-    pub fn new(settings: Settings, shard: Option<usize>, rate: i64, fsync_ms: i64) -> Machine {
+    pub fn new(setup: &Setup, number: usize, shard: Option<usize>, rate: i64) -> Machine {
         Machine {
-            settings,
+            settings: setup.settings(number, shard.is_none()),
             shard,
             is_removed: false,
             rate,
+            has_aof: setup.has_aof,
+            syncs: setup.syncs_on(number),
             files: Files::default(),
             synced: Files::default(),
             process: None,
@@ -230,7 +241,12 @@ impl Machine {
             has_power: true,
             is_frozen: false,
             lags: false,
-            fsync_ms,
+            extra_delay_ms: 0,
+            rejects: false,
+            misses_rosters: false,
+            gets_only_reads: false,
+            fsync_ms: setup.fsync_ms,
+            aof_stalls_until: 0,
             disk_fault: None,
             next_inbound: 0,
         }
@@ -264,21 +280,38 @@ impl Machine {
         }
     }
 
-    /// Whether this node would acknowledge a write to a shard now.
-    pub fn acknowledges(&self, shard: usize, now: i64) -> bool {
+    /// Whether this node would run a request now.
+    pub fn admits(&self, key: Key, access: Access, now: i64) -> bool {
         let Some(process) = self.running() else { return false };
-        let (slot, clock) = (slot_of(shard), self.clock(now));
+        let (slot, clock) = (key.slot(), self.clock(now));
         let table = fence::table_for(&process.table, &process.newest, slot);
+        let may_write = || {
+            clock >= process.paused_until
+                && !process.holds_writes
+                && (self.disk_fault.is_none() || clock < process.drains_until)
+                && (key != Key::Moving || process.export.is_none())
+        };
         table.role == Role::Primary
             && table.is_own(slot)
-            && fence::check(table, Access::Write, clock >= process.deadline, WhenDown::default())
-                .is_ok()
-            && clock >= process.paused_until
-            && !process.holds_writes
-            && (self.disk_fault.is_none() || clock < process.drains_until)
+            && !table.frozen.contains(slot)
+            && fence::check(table, access, clock >= process.deadline, WhenDown::default()).is_ok()
+            && (access != Access::Write || may_write())
     }
 
-    pub fn report(&self, now: i64, syncs: bool) -> DataReport {
+    /// Whether this node has the lease of no-loss mode, and would answer a read.
+    pub fn confirms_reads(&self, key: Key, now: i64) -> bool {
+        let lease = self.running().and_then(|it| it.ledger.orders().lease);
+        lease.is_some_and(|lease| self.clock(now) < lease) && self.admits(key, Access::Read, now)
+    }
+
+    /// Whether this node would acknowledge a write to a shard now, or in no-loss mode once its replicas have it.
+    pub fn acknowledges(&self, shard: usize, now: i64) -> bool {
+        let key = Key::Home(shard);
+        let is_gated = self.running().is_some_and(|it| it.ledger.orders().is_gated);
+        self.admits(key, Access::Write, now) && (!is_gated || self.confirms_reads(key, now))
+    }
+
+    pub fn report(&self, now: i64) -> DataReport {
         let Some(process) = &self.process else { return DataReport::default() };
         let disk = self.disk(now);
         if self.loads_until.is_some() {
@@ -286,7 +319,7 @@ impl Machine {
         }
         DataReport {
             unsharded: None,
-            slots_with_keys: slots_of(process.last),
+            slots_with_keys: process.last.slots_with_keys(),
             offset: process.last.offset().0,
             history: Some(process.history.id),
             ancestors: process.history.ancestors(),
@@ -297,9 +330,9 @@ impl Machine {
             primary_last_heard: process.last_heard,
             writes_paused: self.clock(now) < process.paused_until,
             operator_present: false,
-            syncs,
-            has_aof: now >= process.rewrites_until,
-            lacks_aof_base: now < process.rewrites_until,
+            syncs: self.syncs,
+            has_aof: self.has_aof && now >= process.rewrites_until,
+            lacks_aof_base: self.has_aof && now < process.rewrites_until,
             is_disk_full: matches!(self.disk_fault, Some((DiskFault::Full, _))),
             disk_fault_ms: disk.fault_ms,
             replicas_keep_up: process.replicas_keep_up,
@@ -320,28 +353,40 @@ impl Machine {
         if let Some((text, _)) = process.unsaved.take() {
             self.files.nodes_conf = Some(text);
         }
-        let has_aof = fault.is_none() && now >= process.rewrites_until;
-        if has_aof && is_due {
+        let has_aof = self.has_aof && fault.is_none() && now >= process.rewrites_until;
+        let is_guarded = process.core.is_guarded();
+        let syncs_at_once = process.ledger.orders().needs_disk
+            || self.syncs && is_guarded && self.loads_until.is_none();
+        // A member's life depends on the history that its AOF names, and an idle AOF names that of its last write.
+        let is_idle = is_guarded && self.files.aof.is_some_and(|aof| aof.last == process.last);
+        if has_aof && (is_due || syncs_at_once) && !is_idle {
             self.files.aof = Some(process.aof());
         }
         if is_due {
             // An AOF fails only when there is something to write.
-            let is_complete =
-                now >= process.rewrites_until && self.files.aof == Some(process.aof());
+            let is_complete = self.has_aof
+                && now >= process.rewrites_until
+                && (is_idle || self.files.aof == Some(process.aof()));
             let has_aof = is_complete && process.core.has_keepers();
             let wanted =
                 policy::wants_marker(process.core.sync_state(), process.is_linked(), has_aof);
             self.files.has_marker = wanted.unwrap_or(self.files.has_marker);
             self.synced.has_marker &= self.files.has_marker;
         }
-        if let Some((files, _)) = process.fsync.take_if(|(_, ends)| now >= *ends) {
+        if let Some((files, _)) =
+            process.fsync.take_if(|(_, ends)| now >= self.aof_stalls_until.max(*ends))
+        {
             self.synced.aof = files.aof;
             self.synced.has_marker = files.has_marker && self.files.has_marker;
             if self.fsync_ms == 0 || files.nodes_conf == self.files.nodes_conf {
                 self.synced.nodes_conf.clone_from(&self.files.nodes_conf);
             }
         }
-        process.fsync.get_or_insert_with(|| (self.files.clone(), now + 500 + self.fsync_ms));
+        let (_, ends) =
+            process.fsync.get_or_insert_with(|| (self.files.clone(), now + 500 + self.fsync_ms));
+        if syncs_at_once && self.files.aof != self.synced.aof {
+            *ends = (now + self.fsync_ms).min(*ends);
+        }
     }
 }
 

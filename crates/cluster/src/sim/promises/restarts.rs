@@ -2,7 +2,8 @@
 
 use super::faults::{Fault, Kind};
 use super::rounds::play_rounds;
-use super::world::{Setup, World, pick};
+use super::setup::{Setup, pick};
+use super::world::World;
 
 /// Longer than any wait of an election.
 const SLOW_LOAD_MS: i64 = 60_000;

@@ -1,8 +1,10 @@
 //! The rounds that a seed draws. Each begins with a whole cluster, which must be whole again at its end.
 
 use super::faults::{Fault, Kind};
-use super::machine::{DiskFault, Files, host, slot_of};
-use super::world::{World, pick};
+use super::journal::slot_of;
+use super::machine::{DiskFault, Files, host};
+use super::setup::{Mode, pick};
+use super::world::World;
 use crate::membership::{Command, FailoverKind};
 use crate::roster::flaws::{self, Flaw};
 use crate::routing::{ClusterState, DownReason, Role};
@@ -12,15 +14,15 @@ const ROUNDS: usize = 3;
 const DYING_CANDIDATE: u64 = 5;
 const PLANNED: Kind = Kind::Failover(FailoverKind::Coordinated);
 
-pub fn run(seed: u64, print: bool) -> Result<(), String> {
-    let mut world = World::new(seed, print)?;
+pub fn run(mode: Mode, seed: u64, print: bool) -> Result<(), String> {
+    let mut world = World::new(mode, seed, print)?;
     play_rounds(&mut world).inspect_err(|_| world.log_nodes())
 }
 
 /// Plays only that scene. A late decision needs a primary that is no keeper, and a kill just after the proposal, which the mixed
 /// rounds draw too rarely.
 pub fn run_dying_candidates(seed: u64, print: bool) -> Result<(), String> {
-    let mut world = World::new(seed, print)?;
+    let mut world = World::new(Mode::Keepers, seed, print)?;
     let played = (0..ROUNDS).try_for_each(|_| {
         world.play_without_loss(&world.images(), Some(DYING_CANDIDATE))?;
         world.await_healing()
@@ -32,15 +34,24 @@ pub fn play_rounds(world: &mut World) -> Result<(), String> {
     let mut images = world.images();
     for _ in 0..ROUNDS {
         let older = std::mem::replace(&mut images, world.images());
+        let is_no_loss = world.setup.mode == Mode::NoLoss;
         match world.rng.below(12) {
             0 => world.replace_a_machine()?,
             1 if world.members().count() == 3 => world.rescue_a_survivor()?,
             2..=4 => world.play_without_loss(&images, None)?,
+            5..=7 if is_no_loss => world.play_storm()?,
             _ => {
                 let plan = world.draw_plan();
                 world.play(&plan, if older.len() == images.len() { &older } else { &images })?;
-                world.promote_if_no_replica_may_lead()?;
+                if !is_no_loss {
+                    world.promote_if_no_replica_may_lead()?;
+                }
             }
+        }
+        match world.setup.mode {
+            Mode::Votes => world.discard_diverged_copies()?,
+            Mode::Keepers => {}
+            Mode::NoLoss => world.restore_no_loss()?,
         }
         world.await_healing()?;
     }
@@ -52,7 +63,7 @@ impl World {
         self.machines.iter().map(|machine| machine.files.clone()).collect()
     }
 
-    fn any_member(&mut self) -> usize {
+    pub fn any_member(&mut self) -> usize {
         let members: Vec<usize> = self.members().collect();
         pick(&mut self.rng, &members)
     }
@@ -121,6 +132,8 @@ impl World {
         let fsync_ms = pick(&mut self.rng, &[self.setup.fsync_ms, 300, 1200, 2500, 4000]);
         // A save that takes longer counts as failed.
         let fsync_ms = fsync_ms.min(self.machines[0].timers().hanging_save() - 500);
+        // Without keepers, the three saves of a planned failover must fit into its pause.
+        let fsync_ms = if self.setup.mode == Mode::Votes { fsync_ms.min(1200) } else { fsync_ms };
         let slow = |it| fault(0, Kind::SlowDisk(fsync_ms), it, 40 * fsync_ms);
         let slow: Vec<Fault> = self.members().map(slow).collect();
         let during_decision = self.rng.below(3 * fsync_ms.unsigned_abs() + 150).cast_signed();
@@ -216,7 +229,8 @@ impl World {
             }
         }
         self.await_healing()?;
-        if self.rng.below(3) == 0 {
+        // Only a cluster with keepers remembers the address of a removed machine.
+        if self.rng.below(3) == 0 && self.setup.mode != Mode::Votes {
             self.replace_files(old, Files::default());
         }
         self.start(old);
@@ -242,6 +256,7 @@ impl World {
         (self.audit.has_consent, self.audit.may_split, self.audit.changed_at) =
             (true, true, self.now);
         self.run(2 * timeout)?;
+        self.waive_all();
         self.insist(survivor, &Command::AbandonKeepers)?;
         if survivor != primary {
             self.order(survivor, Command::Failover(FailoverKind::Takeover))?;

@@ -2,7 +2,8 @@
 
 use super::faults::{Fault, Kind};
 use super::machine::Stream;
-use super::world::{STEP_MS, Setup, World};
+use super::setup::{Mode, Setup};
+use super::world::{STEP_MS, World};
 use crate::membership::{Command, FailoverKind};
 use crate::sim::scenarios::for_each_seed;
 
@@ -65,6 +66,25 @@ pub fn crash_among_five_copies(seed: u64, print: bool) -> Result<(), String> {
 #[test]
 fn one_of_four_replicas_takes_over_within_five_saves() {
     for_each_seed(5, crash_among_five_copies);
+}
+
+/// In no-loss mode, each save of a candidate takes so long that it counts as a standstill.
+pub fn crash_beside_standstills(seed: u64, print: bool) -> Result<(), String> {
+    let shape = |drawn| Setup { shards: 1, copies: 3, has_witness: false, timeout: 3000, ..drawn };
+    let mut world = World::in_mode(Mode::NoLoss, seed, print, shape)?;
+    world.machines.iter_mut().for_each(|it| it.fsync_ms = 2500);
+    (world.audit.fsync_ms_max, world.audit.changed_at) = (2500, world.now);
+    let former = world.id_of(0);
+    world.stop(0, true);
+    world.run_until("a member is elected", 12 * 2500, |world| {
+        let is_replaced = world.entry_of(0).is_some_and(|entry| entry.primary != former);
+        is_replaced.then_some(()).ok_or(String::new())
+    })
+}
+
+#[test]
+fn a_member_is_elected_although_each_save_is_a_standstill() {
+    for_each_seed(3, crash_beside_standstills);
 }
 
 #[test]

@@ -1,38 +1,80 @@
-//! The random runs, and the broken variants that they must catch.
+//! The random runs. `variants` has the broken variants that they must catch.
 
+use super::no_loss_disks::{
+    crash_a_sole_member, restart_without_a_member, return_with_an_older_aof, shorten_most_files,
+};
+use super::no_loss_races::{
+    cut_a_primary_from_the_keepers, depose_a_primary, move_beside_a_lagging_replica,
+    split_while_the_keepers_change, stall_a_joining_replica,
+};
+use super::no_loss_rounds::{run_one_loss, run_storm};
 use super::restarts::{
     fail_beside_a_stale_replica, fail_over_beside_a_loading_replica,
     restart_empty_beside_loading_replicas, run_with_loading_voters, run_with_unequal_timeouts,
     serve_beside_two_loading_replicas,
 };
 use super::rounds::{run, run_dying_candidates};
-use super::slow_disks::{abandon_a_proposal, crash_among_five_copies};
-use super::world::{STEP_MS, Setup, World};
-use crate::roster::flaws::{CURRENT, Flaw};
-use crate::sim::scenarios::{for_each_seed, variable};
-
-/// Each broken variant, with a seed that catches it. If a change moves that seed, later ones are tried. To search further,
-/// name the variant in `LARDER_SIM_FLAWS`, and set `LARDER_SIM_FIRST`.
-const FLAWS: [(Flaw, u64); 14] = [
-    (Flaw::SuccessorIgnoresLease, 290),
-    (Flaw::ReplacedNodeIsNotTold, 4),
-    (Flaw::RescueForgetsSilentNodes, 20),
-    (Flaw::AppointedNodeSkipsComparison, 219),
-    (Flaw::LostMajorityIsNotReported, 212),
-    (Flaw::LostWritesAreJudgedByFlags, 20),
-    (Flaw::CandidatesOutbidEachOther, 0),
-    (Flaw::AbandonedProposalLingers, 0),
-    (Flaw::EqualNumbersMeanEqualRosters, 2004),
-    (Flaw::FailureOutlastsReturn, 4931),
-    (Flaw::LeaseIgnoresGrant, 0),
-    (Flaw::GrantIsForgotten, 35),
-    (Flaw::LoadingNodeConfirmsRestart, 0),
-    (Flaw::LoadingNodeVotesForAnyCopy, 0),
-];
+use super::setup::{Mode, Setup};
+use super::votes::{lose_a_primary_without_keepers, return_with_fewer_slots};
+use super::world::{STEP_MS, World};
+use crate::sim::scenarios::for_each_seed;
 
 #[test]
 fn failover_keeps_its_promises_under_random_faults() {
-    for_each_seed(20, run);
+    for_each_seed(20, |seed, print| run(Mode::of(seed), seed, print));
+}
+
+#[test]
+fn without_keepers_the_loser_of_an_election_follows_the_winner() {
+    for_each_seed(4, lose_a_primary_without_keepers);
+}
+
+#[test]
+fn without_keepers_a_former_primary_follows_a_successor_with_more_slots() {
+    for_each_seed(2, return_with_fewer_slots);
+}
+
+#[test]
+fn no_loss_survives_storms_of_random_faults() {
+    for_each_seed(20, run_storm);
+}
+
+#[test]
+fn no_loss_survives_one_loss_with_a_short_pause() {
+    for_each_seed(10, run_one_loss);
+}
+
+#[test]
+fn no_loss_survives_races_with_failovers_moves_and_new_keepers() {
+    for_each_seed(8, depose_a_primary);
+    for_each_seed(3, move_beside_a_lagging_replica);
+    for_each_seed(3, stall_a_joining_replica);
+    for_each_seed(3, split_while_the_keepers_change);
+}
+
+#[test]
+fn a_member_replaces_a_primary_that_only_hears_the_keepers() {
+    for_each_seed(2, cut_a_primary_from_the_keepers);
+}
+
+#[test]
+fn a_sole_member_with_an_aof_recovers_from_a_crash() {
+    for_each_seed(12, crash_a_sole_member);
+}
+
+#[test]
+fn a_sole_member_does_not_serve_an_older_file() {
+    for_each_seed(4, return_with_an_older_aof);
+}
+
+#[test]
+fn the_member_with_the_longest_file_takes_over() {
+    for_each_seed(12, shorten_most_files);
+}
+
+#[test]
+fn a_member_that_never_returns_delays_the_recovery_for_a_while_only() {
+    for_each_seed(4, restart_without_a_member);
 }
 
 #[test]
@@ -86,29 +128,4 @@ fn a_paused_primary_serves_again_without_waiting_for_a_tick() {
         }
         Ok(())
     });
-}
-
-#[test]
-#[ignore = "the step `simulator` of the gate runs it"]
-fn random_runs_catch_every_broken_variant_of_failover() {
-    let mut missed = Vec::new();
-    let only = std::env::var("LARDER_SIM_FLAWS").ok();
-    let is_wanted = |flaw: &Flaw| only.as_ref().is_none_or(|it| it.contains(&format!("{flaw:?}")));
-    for (flaw, first) in FLAWS.into_iter().filter(|(flaw, _)| is_wanted(flaw)) {
-        let first = variable("LARDER_SIM_FIRST").unwrap_or(first);
-        let run = match flaw {
-            Flaw::AbandonedProposalLingers => abandon_a_proposal,
-            Flaw::CandidatesOutbidEachOther => crash_among_five_copies,
-            Flaw::LeaseIgnoresGrant | Flaw::GrantIsForgotten => run_with_unequal_timeouts,
-            Flaw::LoadingNodeConfirmsRestart => restart_empty_beside_loading_replicas,
-            Flaw::LoadingNodeVotesForAnyCopy => fail_beside_a_stale_replica,
-            _ => run,
-        };
-        CURRENT.set(Some(flaw));
-        match (first..first + 400).find_map(|seed| Some((seed, run(seed, false).err()?))) {
-            Some((seed, why)) => println!("{flaw:?} fails seed {seed}: {why}"),
-            None => missed.push(flaw),
-        }
-    }
-    assert_eq!(missed, []);
 }

@@ -1,89 +1,21 @@
-//! The cluster that a seed draws, and the steps of its time.
+//! The simulated cluster, and the steps of its time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use larder_base::Rng;
 
 use super::audit::Audit;
-use super::machine::{Machine, Process, Write, host, random_id, slot_of, slots_of};
+use super::journal::{Write, slot_of};
+use super::machine::{Machine, Process, host, random_id};
 use super::network::Network;
-use crate::bus::ClusterSecret;
-use crate::membership::{Command, Core, DataReport, Event, Seed, Settings, Start};
+use super::setup::{Mode, Setup};
+use crate::membership::{Command, Core, DataReport, Event, Start};
 use crate::node_id::NodeId;
 use crate::replication::{Era, Position, ReplicationHistory};
 
 pub const STEP_MS: i64 = 10;
-/// The time between two writes to a shard, and between two batches of an AOF.
-const WRITE_MS: i64 = 50;
+/// The time between two batches of an AOF.
 const BATCH_MS: i64 = 100;
-
-/// Everything about a cluster that stays the same during a run.
-#[derive(Clone, Debug)]
-pub struct Setup {
-    pub shards: usize,
-    pub copies: usize,
-    pub has_witness: bool,
-    pub timeout: i64,
-    /// `appendfsync always`.
-    pub syncs: bool,
-    /// `aof-rely-on-replicas`.
-    pub batches: bool,
-    pub requires_secret: bool,
-    /// The usual time of a sync of a file.
-    pub fsync_ms: i64,
-    pub delay_ms_max: u64,
-    pub load_ms: i64,
-    pub votes_while_loading: bool,
-    pub full_sync_ms: i64,
-    /// For how long a replica's AOF is incomplete after a full sync.
-    pub rewrite_ms: i64,
-}
-
-impl Setup {
-    fn draw(rng: &mut Rng) -> Setup {
-        let recommended = (1, 3, false);
-        let shapes = [(1, 2, true), (2, 2, false), (3, 2, false), (2, 3, false), (1, 5, false)];
-        let (shards, copies, has_witness) = pick(rng, &[&[recommended; 7][..], &shapes].concat());
-        let syncs = rng.below(6) == 0;
-        Setup {
-            shards,
-            copies,
-            has_witness,
-            timeout: pick(rng, &[1000, 3000, 3000, 3000, 3000, 15_000]),
-            syncs,
-            batches: !syncs && rng.below(4) > 0,
-            requires_secret: rng.below(4) > 0,
-            fsync_ms: pick(rng, &[0, 0, 0, 20, 200]),
-            delay_ms_max: pick(rng, &[1, 1, 30]),
-            load_ms: pick(rng, &[50, 1000, 1000, 4000]),
-            votes_while_loading: false,
-            full_sync_ms: pick(rng, &[100, 3000]),
-            rewrite_ms: pick(rng, &[0, 0, 3000]),
-        }
-    }
-
-    fn settings(&self, machine: usize, is_witness: bool) -> Settings {
-        let mut settings = Settings {
-            node_timeout_ms: self.timeout.unsigned_abs(),
-            port: 7000,
-            bus_port: 17_000,
-            zone: format!("zone-{}", machine / self.shards),
-            require_full_coverage: false,
-            allow_replica_migration: false,
-            ..Settings::default()
-        };
-        let seeds = (0..self.shards * self.copies + usize::from(self.has_witness)).map(host);
-        settings.upkeep.seeds = seeds.map(|host| Seed { host, bus_port: 17_000 }).collect();
-        settings.upkeep.secret = ClusterSecret::new("the secret of the simulation");
-        settings.upkeep.requires_secret = self.requires_secret;
-        settings.upkeep.is_witness = is_witness;
-        settings
-    }
-}
-
-pub fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
-    choices[rng.below_usize(choices.len())]
-}
 
 pub struct World {
     pub now: i64,
@@ -95,26 +27,38 @@ pub struct World {
     pub cuts: BTreeSet<(usize, usize)>,
     pub drops: BTreeSet<(usize, usize)>,
     pub writes: Vec<Write>,
+    /// The events for a replica's core that records carry, by the number of the record.
+    pub stream_events: BTreeMap<usize, Event>,
     pub audit: Audit,
-    /// The last reply to an operator's command.
-    pub reply: Option<Result<String, String>>,
+    /// The cores' replies to commands by their tickets, and the last ticket.
+    pub replies: BTreeMap<u64, Result<String, String>>,
+    last_ticket: u64,
     pub print: bool,
 }
 
 impl World {
     /// Forms a cluster as `larder cluster apply` does.
-    pub fn new(seed: u64, print: bool) -> Result<World, String> {
-        World::adjusted(seed, print, |setup| setup)
+    pub fn new(mode: Mode, seed: u64, print: bool) -> Result<World, String> {
+        World::in_mode(mode, seed, print, |setup| setup)
     }
 
-    /// The same, with changes to the set-up that the seed has drawn.
+    /// A cluster with keepers, with changes to the set-up that the seed has drawn.
     pub fn adjusted(
         seed: u64,
         print: bool,
         adjust: impl FnOnce(Setup) -> Setup,
     ) -> Result<World, String> {
+        World::in_mode(Mode::Keepers, seed, print, adjust)
+    }
+
+    pub fn in_mode(
+        mode: Mode,
+        seed: u64,
+        print: bool,
+        adjust: impl FnOnce(Setup) -> Setup,
+    ) -> Result<World, String> {
         let mut rng = Rng::new(seed);
-        let setup = adjust(Setup::draw(&mut rng));
+        let setup = adjust(Setup::draw(&mut rng, mode));
         let (shards, members) = (setup.shards, setup.shards * setup.copies);
         let mut world = World {
             now: 0,
@@ -125,7 +69,9 @@ impl World {
             cuts: BTreeSet::new(),
             drops: BTreeSet::new(),
             writes: vec![Write::default()],
-            reply: None,
+            stream_events: BTreeMap::new(),
+            replies: BTreeMap::new(),
+            last_ticket: 0,
             print,
             setup,
         };
@@ -146,22 +92,38 @@ impl World {
         for machine in shards..members {
             world.order(machine, Command::Replicate(world.id_of(machine % shards).to_string()))?;
         }
-        world.insist(0, &Command::Keepers(true))?;
+        if mode != Mode::Votes {
+            world.insist(0, &Command::Keepers(true))?;
+        }
+        if mode == Mode::NoLoss {
+            world.insist(0, &Command::NoLoss(true))?;
+        }
         world.await_healing()?;
+        // Without keepers nothing has synced the slots so far, and the faults begin sooner than a kernel would write them back.
+        for machine in (0..members).filter(|_| mode == Mode::Votes) {
+            world.order(machine, Command::SaveConfig)?;
+        }
         Ok(world)
     }
 
     /// Adds a machine that has no files and is not running.
     pub fn add_machine(&mut self, shard: Option<usize>) -> usize {
-        let settings = self.setup.settings(self.machines.len(), shard.is_none());
         let rate = 955 + self.rng.below(90).cast_signed();
-        self.machines.push(Machine::new(settings, shard, rate, self.setup.fsync_ms));
+        self.machines.push(Machine::new(&self.setup, self.machines.len(), shard, rate));
         self.audit.add_machine();
         self.machines.len() - 1
     }
 
+    pub fn process(&self, machine: usize) -> &Process {
+        self.machines[machine].process.as_ref().expect("the node runs")
+    }
+
+    pub fn process_mut(&mut self, machine: usize) -> &mut Process {
+        self.machines[machine].process.as_mut().expect("the node runs")
+    }
+
     pub fn id_of(&self, machine: usize) -> NodeId {
-        self.machines[machine].process.as_ref().expect("the node runs").core.my_id()
+        self.process(machine).core.my_id()
     }
 
     /// The machines that belong to the cluster.
@@ -244,13 +206,13 @@ impl World {
             history.promote(Era::inherit(aof.history, fresh), last.offset());
         }
         let data = DataReport {
-            slots_with_keys: slots_of(last),
+            slots_with_keys: last.slots_with_keys(),
             offset: last.offset().0,
             history: Some(history.id),
             ancestors: history.ancestors(),
             loaded: aof.map(|aof| Position { id: aof.history, offset: last.offset() }),
-            has_aof: true,
-            syncs: self.setup.syncs,
+            has_aof: this.has_aof,
+            syncs: this.syncs,
             has_stale_files: !this.files.has_marker,
             ..DataReport::default()
         };
@@ -278,26 +240,41 @@ impl World {
         }
         // Its AOF was failing, so after the restart it cannot tell how much the file lacks.
         self.audit.members[machine].may_lead &= this.disk_fault.is_none() || this.files.has_marker;
+        // Only keepers can vouch for a replica that has restarted.
+        self.audit.members[machine].may_lead &= self.setup.mode != Mode::Votes;
     }
 
     /// Gives the core an event as a thread other than the bus does, together with the state of the data.
     pub fn tell(&mut self, machine: usize, event: Option<Event>) {
+        let is_tick = matches!(event, Some(Event::Tick));
+        let progress = is_tick.then(|| self.ledger_report(machine)).flatten();
         let this = &mut self.machines[machine];
-        let (report, clock) = (this.report(self.now, self.setup.syncs), this.clock(self.now));
+        let (report, clock) = (this.report(self.now), this.clock(self.now));
         if let Some(process) = &mut this.process {
             process.core.handle(clock, Event::Data(report));
-            event.into_iter().for_each(|event| process.core.handle(clock, event));
+            progress.into_iter().chain(event).for_each(|event| process.core.handle(clock, event));
         }
     }
 
-    /// Sends a command without waiting for its reply.
-    pub fn command(&mut self, machine: usize, command: Command) {
+    /// An operator sends a command without waiting for its reply. Returns its ticket.
+    pub fn command(&mut self, machine: usize, command: Command) -> u64 {
         self.log(machine, &format!("gets {command:?}"));
-        let report = self.machines[machine].report(self.now, self.setup.syncs);
+        self.submit(machine, command)
+    }
+
+    /// The same for any sender.
+    pub fn submit(&mut self, machine: usize, command: Command) -> u64 {
+        self.last_ticket += 1;
+        let ticket = self.last_ticket;
+        let progress = self.ledger_report(machine);
         let this = &mut self.machines[machine];
+        let report = this.report(self.now);
         if let Some(process) = this.process.as_mut().filter(|_| this.loads_until.is_none()) {
-            process.inbox.extend([Event::Data(report), Event::Command { ticket: 0, command }]);
+            process.inbox.push_back(Event::Data(report));
+            process.inbox.extend(progress);
+            process.inbox.push_back(Event::Command { ticket, command });
         }
+        ticket
     }
 
     /// Sends a command that must succeed.
@@ -306,11 +283,10 @@ impl World {
     }
 
     fn ask(&mut self, machine: usize, command: Command) -> Result<Result<String, String>, String> {
-        self.reply = None;
-        self.command(machine, command);
-        let is_answered = |world: &World| world.reply.as_ref().map(drop).ok_or(String::new());
+        let ticket = self.command(machine, command);
+        let is_answered = |world: &World| world.replies.get(&ticket).map(drop).ok_or(String::new());
         self.run_until("a command is answered", 60_000, is_answered)?;
-        Ok(self.reply.take().expect("it is answered"))
+        Ok(self.replies.remove(&ticket).expect("it is answered"))
     }
 
     /// Repeats a command until it succeeds, as the tools do.
@@ -365,38 +341,14 @@ impl World {
                 continue;
             }
             // A worker may run before the bus thread of a process that has just been resumed.
-            if let Some(shard) = self.machines[machine].shard.filter(|_| self.now % WRITE_MS == 0) {
-                self.write(machine, shard)?;
-            }
+            self.serve_clients(machine)?;
             self.replicate(machine)?;
+            self.pass_gate(machine)?;
+            self.advance_moves(machine);
             self.run_bus(machine);
             self.machines[machine].write_files(self.now, self.now % BATCH_MS == 0);
         }
         self.check_step()
-    }
-
-    /// A client writes to a node. The write is in the replicas' sockets before its reply, and in the AOF unless a replica has it.
-    fn write(&mut self, machine: usize, shard: usize) -> Result<(), String> {
-        if !self.machines[machine].acknowledges(shard, self.now) {
-            return Ok(());
-        }
-        let parent = self.machines[machine].process.as_ref().expect("it serves").last;
-        let number = self.writes.len();
-        let write =
-            Write { number, parent: parent.number, depth: parent.depth + 1, shard, at: self.now };
-        self.writes.push(write);
-        let is_sent = self.send_to_replicas(machine, write);
-        let this = &mut self.machines[machine];
-        let process = this.process.as_mut().expect("it serves");
-        (process.last, process.has_written) = (write, true);
-        let has_aof = this.disk_fault.is_none() && self.now >= process.rewrites_until;
-        if has_aof && !(self.setup.batches && is_sent) {
-            this.files.aof = Some(process.aof());
-        }
-        if has_aof && self.setup.syncs {
-            (this.synced.aof, process.fsync) = (this.files.aof, None);
-        }
-        self.check_write(machine, write)
     }
 
     /// Whether the copy that ends with `last` has a write.
