@@ -5,7 +5,7 @@
 //! I/O. This module must never know the bus, sockets or keys: `membership` carries its messages, and the server obeys its
 //! [`Orders`].
 //!
-//! `sim::no_loss` checks these invariants after every step, and must catch each broken variant in `flaws`:
+//! `sim::promises` checks these invariants after every step, and must catch each broken variant in `flaws`:
 //!
 //! - The keepers of roster n choose roster n+1 by one run of Paxos. Promises and rosters are in nodes.conf before anything
 //!   follows from them. A node that has lost that file is another node.

@@ -16,7 +16,6 @@ mod imports;
 mod joining;
 mod keepers;
 mod large;
-mod no_loss;
 mod node;
 mod promises;
 mod replication;
