@@ -130,7 +130,9 @@ fn serve(
                 return ExitCode::from(1);
             }
         };
-    container::compat::warn_of_unread_aof(&raw);
+    if let Err(reason) = container::compat::require_choice_of_aof(&raw) {
+        return finish(Err(reason));
+    }
     if let Err(reason) = container::compat::give_up_root(&raw) {
         return finish(Err(reason));
     }

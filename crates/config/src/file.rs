@@ -353,6 +353,11 @@ impl RawConfig {
         secret.flat_map(|line| line.words.iter().skip(1).map(String::as_str)).collect()
     }
 
+    /// Whether a file or the command line sets this option.
+    pub fn sets(&self, name: &str) -> bool {
+        self.lines.iter().any(|line| line.names(name))
+    }
+
     /// The words of each option on the command line, its name first.
     pub fn command_line(&self) -> impl Iterator<Item = &[String]> {
         self.lines.iter().filter(|line| line.source == COMMAND_LINE).map(|line| &*line.words)

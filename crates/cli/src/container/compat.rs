@@ -7,10 +7,11 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 
 use larder_server::config::RawConfig;
+use larder_server::durability::idle_aof;
+use larder_server::server::held_settings;
 
 use super::bitnami;
 use super::environment::Environment;
-use crate::complain;
 use crate::memcached::user;
 
 /// Only that tag sets this variable.
@@ -69,24 +70,29 @@ impl Variables {
     }
 }
 
-/// In that tag, warns if the data folder has an AOF that the server will not load. Mounting a file without `appendonly yes` is
-/// enough for that, because the file replaces Bitnami's default.
-pub fn warn_of_unread_aof(raw: &RawConfig) {
-    if !Environment::of_process().is_on(SWITCH) {
-        return;
+/// In that tag, refuses to start empty beside an AOF only because nothing sets `appendonly`. Mounting a file without that option
+/// is enough for that, because the file replaces Bitnami's default.
+///
+/// # Errors
+/// The AOF is the only copy of the data, and would not be loaded.
+pub fn require_choice_of_aof(raw: &RawConfig) -> Result<(), String> {
+    if !Environment::of_process().is_on(SWITCH) || raw.sets("appendonly") {
+        return Ok(());
     }
-    let Some(config) = raw.parse().ok().filter(|config| !config.appendonly) else { return };
+    // The server reports a wrong configuration, and a replica gets its data from the primary.
+    let Some(config) = raw.parse().ok().filter(|it| it.replicaof.is_none()) else { return Ok(()) };
     let folder = Path::new(&config.dir);
-    let manifest = format!("{}/{}.manifest", config.appenddirname, config.appendfilename);
-    // Redis before 7.0 writes a single file.
-    let files = [folder.join(manifest), folder.join(&config.appendfilename)];
-    if files.iter().any(|file| file.is_file()) {
-        complain(&format!(
-            "WARNING: {} has an AOF, which is not loaded because appendonly is off. If it has your data, stop the server and set \
-             appendonly yes. Otherwise delete it, because a later start with appendonly yes would load it instead of newer data.",
-            config.dir
-        ));
+    let has_snapshot = folder.join(&config.dbfilename).exists();
+    // Stored settings may set the option.
+    let has_settings = folder.join(held_settings::start::file_of(&config)).exists();
+    if has_snapshot || has_settings || idle_aof::find(&config, folder).is_none() {
+        return Ok(());
     }
+    Err(format!(
+        "The data in {} is only in an AOF, and the configuration does not turn the AOF on, so the server would start empty. Set \
+         appendonly yes to load that data, or appendonly no to start without it.",
+        config.dir
+    ))
 }
 
 /// In that tag, a process of root becomes the owner of `dir`, and that user gets the files in it. If root owns the folder, the

@@ -19,13 +19,16 @@ fn complaints(folder: &Folder, args: &[&str]) -> String {
 }
 
 #[test]
-fn an_aof_that_is_not_loaded_is_reported() {
+fn a_volume_with_only_an_aof_needs_a_choice() {
     let folder = Folder::new("compat-unread");
-    let warns =
-        |aof| complaints(&folder, &["--appendonly", aof]).contains("has an AOF, which is not");
+    let is_refused = |args: &[&str]| complaints(&folder, args).contains("would start empty");
     fs::create_dir(folder.path("appendonlydir")).unwrap();
-    assert!(!warns("no"));
+    assert!(!is_refused(&[]));
     folder.file("appendonlydir/appendonly.aof.manifest", "");
-    assert!(warns("no"));
-    assert!(!warns("yes"));
+    assert!(is_refused(&[]));
+    assert!(!is_refused(&["--appendonly", "no"]));
+    assert!(!is_refused(&["--appendonly", "yes"]));
+    assert!(!is_refused(&["--replicaof", "127.0.0.1", "1"]));
+    folder.file("dump.rdb", "");
+    assert!(!is_refused(&[]));
 }

@@ -39,6 +39,7 @@ mod harness;
 mod held_settings;
 mod histories;
 mod http;
+mod idle_aof;
 mod import;
 mod in_sync;
 mod init;

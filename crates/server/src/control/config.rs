@@ -165,6 +165,9 @@ fn set(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
             changed.push(id);
         }
     }
+    if server.node.config().appendonly {
+        server.durability.aof.note_last_change(super::persistence::modifications(call));
+    }
     enact(server, fresh, &changed).map_err(|error| CommandError::new(error.to_string()))?;
     for line in notices {
         crate::system::log::notice(&line);

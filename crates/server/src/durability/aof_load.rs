@@ -30,7 +30,7 @@ use super::journal::{Mode, OutOfReach, Reader};
 use super::point::Point;
 use super::rdb_file::{self, Due};
 use super::save_state::SaveError;
-use super::{databases, region_state, save};
+use super::{databases, idle_aof, region_state, save};
 use crate::config::Config;
 use crate::config::folder::sync_folder;
 use crate::node::compression::Arrivals;
@@ -46,6 +46,7 @@ use crate::tier::Loading;
 /// Why the server must not start: which file breaks, where and why.
 pub fn start(server: &dyn DurabilityHost) -> Result<Started, String> {
     let config = server.node().config();
+    idle_aof::require_current(server, &config)?;
     adopt(&config)?;
     let (disk, set) = open(&config)?;
     let Some(mut set) = set else {

@@ -1,6 +1,7 @@
 //! The state of the AOF that its thread shares with the rest of the server. `aof` runs the thread.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
@@ -82,6 +83,8 @@ pub struct Aof {
     pub(super) received: Mutex<Option<Received>>,
     pub(super) status: Mutex<Status>,
     pub(super) thread: Mutex<Option<JoinHandle<()>>>,
+    /// While the AOF is off: the count of changes from which on the data has writes that its files lack.
+    pub(super) outdated_from: AtomicU64,
 }
 
 impl Default for Aof {
@@ -111,6 +114,7 @@ impl Default for Aof {
             bell: Condvar::new(),
             status: Mutex::new(status),
             thread: Mutex::default(),
+            outdated_from: AtomicU64::new(1),
         }
     }
 }

@@ -17,6 +17,7 @@ pub mod files;
 pub mod fsync;
 pub mod gate;
 pub mod host;
+pub mod idle_aof;
 pub mod last_backup;
 pub mod leftovers;
 mod pace;

@@ -150,7 +150,11 @@ pub(super) fn alone(server: &Arc<dyn DurabilityHost>) -> Option<Rewrite> {
             return None;
         }
     };
-    let snapshot = server.node().exclusively(|_| cut::whole(server.node())).ok()?;
+    let snapshot = server.node().exclusively(|states| {
+        let snapshot = cut::whole(server.node()).ok()?;
+        server.durability().aof.note_last_change(states.iter().map(|it| it.stats.dirty).sum());
+        Some(snapshot)
+    })?;
     spawn(server, snapshot, u64::MAX, Some(set))
 }
 

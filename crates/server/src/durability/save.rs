@@ -22,7 +22,7 @@ use super::host::DurabilityHost;
 use super::point::Point;
 use super::rdb_file::{self, Due, Loaded};
 use super::save_state::{Job, Picture, SaveError};
-use super::{cut, leftovers};
+use super::{cut, idle_aof, leftovers};
 use crate::config::Config;
 use crate::config::folder::sync_folder;
 use crate::system::clock::{Instant, now};
@@ -38,9 +38,10 @@ fn path(config: &Config) -> PathBuf {
 }
 
 /// A picture of this moment. Only in the exclusive section.
-fn picture(server: &dyn DurabilityHost) -> Result<Picture, SaveError> {
+fn picture(server: &dyn DurabilityHost, dirty: u64) -> Result<Picture, SaveError> {
     let snapshot = cut::whole(server.node()).map_err(|snapshot::Busy| SaveError::Busy)?;
-    Ok(Picture { snapshot, point: server.history_point() })
+    let outdates_aof = idle_aof::is_outdated(server, dirty);
+    Ok(Picture { snapshot, point: server.history_point(), outdates_aof })
 }
 
 /// Begins a save in the background. Only in the exclusive section.
@@ -53,7 +54,7 @@ pub fn begin(server: &dyn DurabilityHost, dirty: u64) -> Result<(), SaveError> {
         return Err(SaveError::Busy);
     }
     let queue = saves.queue.get();
-    let begun = match (queue, picture(server)) {
+    let begun = match (queue, picture(server, dirty)) {
         // The queue holds one, and only one save runs: it is never full.
         (Some(queue), Ok(picture)) => queue.try_send((picture, dirty)).is_ok(),
         (None, _) | (_, Err(_)) => false,
@@ -114,7 +115,7 @@ fn run(server: &dyn DurabilityHost, (first, mut dirty): Job) {
         {}
         let again = server.node().exclusively_unless(cancelled, |states| {
             dirty = states.iter().map(|state| state.stats.dirty).sum();
-            picture(server)
+            picture(server, dirty)
         });
         (result, rest) = match again.unwrap_or(Err(SaveError::GivenUp)) {
             Ok(picture) => save(server, picture),
@@ -230,7 +231,7 @@ pub fn save_now(server: &dyn DurabilityHost, dirty: u64) -> Result<(), SaveError
         return Err(SaveError::Busy);
     }
     let attempt = || {
-        let (result, rest) = save(server, picture(server)?);
+        let (result, rest) = save(server, picture(server, dirty)?);
         rdb_file::finish(server.engine(), rest);
         result
     };
@@ -263,11 +264,15 @@ fn save(
     server: &dyn DurabilityHost,
     picture: Picture,
 ) -> (Result<(), SaveError>, Option<Snapshot>) {
-    let Picture { mut snapshot, point } = picture;
+    let Picture { mut snapshot, point, outdates_aof } = picture;
     let config = server.node().config();
     let target = path(&config);
     let temporary = PathBuf::from(format!("temp-{}.rdb", std::process::id()));
-    let result = write(server, &config, &temporary, &mut snapshot, point);
+    let mut named: Vec<_> = point.iter().flat_map(Point::notes).collect();
+    if outdates_aof {
+        named.extend(idle_aof::note(&config));
+    }
+    let result = write(server, &config, &temporary, &mut snapshot, &named);
     let rest = result.is_err().then_some(snapshot);
     let is_unwanted = || server.durability().saves.cancelled.load(Ordering::Acquire);
     let result = result.and_then(|()| {
@@ -295,15 +300,14 @@ fn write(
     config: &Config,
     path: &Path,
     snapshot: &mut Snapshot,
-    point: Option<Point>,
+    named: &[(&'static str, String)],
 ) -> Result<(), SaveError> {
     let file = leftovers::create(path)?;
     let mut sink = Flushing::new(&file, config.rdb_save_incremental_fsync);
     let meter = server.node().long_work.begin(WorkKind::Save);
     let mut told = Instant::now();
-    let named = point.map(|point| point.notes());
     let mut notes = vec![("aof-base", "0")];
-    notes.extend(named.iter().flatten().map(|(name, text)| (*name, text.as_str())));
+    notes.extend(named.iter().map(|(name, text)| (*name, text.as_str())));
     rdb_file::write_data_file(server, config, snapshot, &notes, &mut sink, |seen, all| {
         meter.advance(seen as u64, all as u64);
         for (place, count) in server.durability().saves.progress.iter().zip([seen, all]) {
@@ -361,6 +365,9 @@ pub fn reload(
 /// # Errors
 /// As `load`.
 pub fn load_at_start(server: &dyn DurabilityHost) -> Result<(), String> {
+    if !server.node().config().appendonly {
+        idle_aof::pass_over(server);
+    }
     // What is due, the primary says.
     let follows = server.node().config().replicaof.is_some();
     let loaded = load(server, if follows { Due::Keep } else { Due::Tell })?;

@@ -258,6 +258,8 @@ pub enum SaveError {
 pub(super) struct Picture {
     pub(super) snapshot: Snapshot,
     pub(super) point: Option<Point>,
+    /// It has writes that were made while the AOF was off.
+    pub(super) outdates_aof: bool,
 }
 
 /// A picture that is to be written, and the modifications at its cut.

@@ -38,6 +38,9 @@ pub fn apply(server: &Server, map: &Map, mut keys: BTreeSet<Key>, is_first: bool
         let is_overridden = |key: &Key| is_first && held.origins().pinned.contains(key);
         let due: Vec<&Key> = keys.iter().filter(|key| !is_overridden(key)).collect();
         state.refused.retain(|key, _| due.binary_search(&key).is_err());
+        if server.node.config().appendonly {
+            server.durability.aof.note_last_change(others.iter().map(|it| it.stats.dirty).sum());
+        }
         // Users depend on `requirepass`.
         apply_options(server, map, &due, &mut state);
         for key in due {

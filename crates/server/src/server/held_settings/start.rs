@@ -103,7 +103,7 @@ impl FirstSettings {
 }
 
 /// Nodes that share a folder have different cluster configuration files, and need different settings files too.
-fn file_of(config: &Config) -> PathBuf {
+pub fn file_of(config: &Config) -> PathBuf {
     match &config.settings_file {
         Some(path) => path.into(),
         None if config.cluster_enabled && config.cluster_config_file != "nodes.conf" => {
