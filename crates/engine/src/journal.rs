@@ -319,6 +319,12 @@ impl Journal {
         self.mode.load(Ordering::Relaxed) == Mode::Own.number()
     }
 
+    /// Whether it records a primary's stream, as a replica's does.
+    #[must_use]
+    pub fn follows(&self) -> bool {
+        self.mode.load(Ordering::Relaxed) == Mode::Follows.number()
+    }
+
     /// Changes the source of what is written from now on. `from`: at this offset, forgetting everything before; else it goes on. Only in the
     /// exclusive section, so that no write is half recorded.
     pub fn set_mode(&self, mode: Mode, from: Option<Offset>) {

@@ -127,6 +127,8 @@ pub struct Tracker {
     pub mode: Mode,
     /// It is not told of its own changes.
     pub noloop: bool,
+    /// The connection reads only from primaries, and has links on which they report their changes.
+    pub hears_primaries: bool,
     /// Broadcast prefixes, the empty one for every key.
     pub prefixes: Prefixes,
     /// The connection that it redirects to is gone.
@@ -137,6 +139,11 @@ impl Tracker {
     /// Passes on an invalidation from another node; `None` stands for all keys.
     pub fn invalidate(&self, engine: &Engine, keys: Option<Vec<Box<[u8]>>>) {
         self.reader.tell(engine, 0, &mut Broadcast::new(Message::Invalidate(keys)));
+    }
+
+    /// Whether the changes of this node only repeat those that its primary broadcasts to the connection.
+    fn hears_twice(&self, engine: &Engine) -> bool {
+        self.hears_primaries && self.mode == Mode::Broadcast && engine.journal.follows()
     }
 }
 
@@ -476,7 +483,7 @@ impl Tracking {
         if !self.broadcasts() {
             return;
         }
-        for tracker in self.broadcasters.read().values() {
+        for tracker in self.broadcasters.read().values().filter(|it| !it.hears_twice(engine)) {
             // A message for each prefix.
             let mut found: BTreeMap<usize, Vec<Box<[u8]>>> = BTreeMap::new();
             let ignores = tracker.id == by && tracker.reader.ignores(by);
@@ -497,7 +504,9 @@ impl Tracking {
         self.keys.each().for_each(|mut keys| self.clear(&mut keys));
         let mut news = Broadcast::new(Message::Invalidate(None));
         for list in [&self.readers, &self.broadcasters] {
-            list.read().values().for_each(|tracker| tracker.reader.tell(engine, 0, &mut news));
+            for tracker in list.read().values().filter(|it| !it.hears_twice(engine)) {
+                tracker.reader.tell(engine, 0, &mut news);
+            }
         }
     }
 
@@ -626,6 +635,7 @@ mod tests {
                 redirect: None,
                 mode: Mode::Read,
                 noloop: false,
+                hears_primaries: false,
                 prefixes: Prefixes::default(),
                 broken: AtomicBool::new(false),
             })

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use larder_base::Slot;
 use larder_base::databases::CURE;
+use larder_cluster::NodeId;
 use larder_commands::rules::{Forwarding, Special};
 use larder_commands::{CommandError, Flags, Group};
 
 use crate::join::{Join, Plan, SplitCommand};
-use crate::part::{Part, Target, Watched};
+use crate::part::{Absence, Part, Target, Watched};
 use crate::plan::{CROSS_SLOT, NO_SHARD, Planner, cross_slot_without, with_source};
 use crate::request::{Request, Route};
 use crate::split::Split;
@@ -37,6 +38,12 @@ pub fn is_pipelined(requests: &[Request<'_>]) -> bool {
 /// Whether a transaction consists of messages, and so belongs on the node that orders them.
 pub fn only_publishes(requests: &[Request<'_>]) -> bool {
     !requests.is_empty() && requests.iter().all(Request::publishes)
+}
+
+/// Passes on the SCRIPT FLUSH of a transaction, or these nodes would supply the scripts again. If the transaction is aborted, they
+/// have only lost copies of the primary's scripts. A node that is down cannot change the reply to EXEC.
+pub fn script_flushes(nodes: impl Iterator<Item = NodeId>) -> Vec<Part> {
+    nodes.map(|node| Part::for_node(node, &[b"SCRIPT", b"FLUSH"], Absence::Ignored)).collect()
 }
 
 impl Planner<'_> {
@@ -80,7 +87,12 @@ impl Planner<'_> {
         requests.iter().for_each(|request| self.add(&mut part, request));
         part.add_words(&[b"EXEC"]);
         let is_alone = !watch.slots.is_empty() || !is_one_shard && !is_pipelined(requests);
-        Ok(Some(self.finish(Plan { is_alone, ..Plan::alone([part], join) })))
+        let mut plan = self.finish(Plan { is_alone, ..Plan::alone([part], join) });
+        if requests.iter().any(Request::changes_replicas) {
+            plan.is_alone = true;
+            plan.wait_for(script_flushes(self.topology.others.iter().copied()));
+        }
+        Ok(Some(plan))
     }
 
     /// Refuses a command that would change the link instead of the client's connection, or would miss the other shards.

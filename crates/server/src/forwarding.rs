@@ -236,7 +236,7 @@ impl Forwarder {
             self.refresh(turn);
         }
         for (id, push) in pushes {
-            if !matches!(&push, Push::Shard(name, _) if self.may_be_doubled(id, name))
+            if !self.is_repeated(id, &push)
                 && let Some(channel) = self.links.get(id)
                 && let Some(token) = relay(&turn.server.node.engine, state, channel, push)
             {

@@ -192,6 +192,8 @@ pub struct Modes {
     pub reads_here: bool,
     /// ASKING: the next command may use a slot that this node is importing.
     pub asking: bool,
+    /// A transaction has run SCRIPT FLUSH, which the forwarding port must still pass on to the other nodes.
+    pub owes_script_flush: bool,
     /// Whether a refusal halts this stream of a trunk.
     pub sequence: Sequence,
     /// MONITOR.

@@ -485,6 +485,7 @@ fn script(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
                 return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
             }
             server.node.scripts.known.flush();
+            call.session.modes.owes_script_flush |= call.in_exec;
             call.reply().ok();
         }
         "kill" => kill(call, false)?,

@@ -11,7 +11,7 @@ use larder_cluster::NodeId;
 use larder_commands::{Args, Flags};
 use larder_engine::registry::Entry;
 use larder_forward::part::{Lane, LinkId, Part, Target};
-use larder_forward::subscriptions::{Change, Subscriptions, Wanted, may_match_events};
+use larder_forward::subscriptions::{Change, Push, Subscriptions, Wanted, may_match_events};
 
 use super::links::Channel;
 use super::network::ClientNetwork;
@@ -203,9 +203,22 @@ impl Forwarder {
         (all.clone(), wanted.collect())
     }
 
+    /// Whether the client gets this push by another way too.
+    pub(super) fn is_repeated(&mut self, id: LinkId, push: &Push) -> bool {
+        match push {
+            Push::Shard(name, _) => self.may_be_doubled(id, name),
+            // A split request opens a link to this node itself, whose changes a broadcasting client hears directly.
+            Push::Invalidate(Some(_)) => self.links.get(id).is_some_and(|channel| {
+                self.view.is_myself(channel.key.node)
+                    && channel.tracker.as_ref().is_some_and(|it| it.mode == Mode::Broadcast)
+            }),
+            Push::Invalidate(None) | Push::Event(..) | Push::RedirectBroken(_) => false,
+        }
+    }
+
     /// Whether a shard message from this link may also come over another one. A node that cannot stand by relays the messages
     /// of its whole shard, so where one is involved, only the owner's link counts.
-    pub(super) fn may_be_doubled(&mut self, id: LinkId, channel: &[u8]) -> bool {
+    fn may_be_doubled(&mut self, id: LinkId, channel: &[u8]) -> bool {
         let (table, slot) = (&self.view.table, Slot::of_key(channel));
         let Some((link, owner)) = self.links.get(id).zip(table.owner(slot)) else { return false };
         let owner_relays_shard = owner.services.is_none() && !table.is_copied(slot);

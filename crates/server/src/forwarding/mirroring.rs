@@ -14,6 +14,7 @@ use larder_forward::join::{Join, Plan};
 use larder_forward::link::Profile;
 use larder_forward::part::{Absence, Lane, Part, Watched};
 use larder_forward::request::Merge;
+use larder_forward::transaction::script_flushes;
 use larder_forward::{frame, info};
 use larder_protocol::Version;
 
@@ -88,6 +89,11 @@ impl Forwarder {
             Forwarding::SumKeyspace => (self.sum_keyspace(&mut client.session, start), glance),
             Forwarding::SpreadEvents => {
                 (self.spread_events(&mut client.session, args, start), self.view.deadline(turn.now))
+            }
+            _ if std::mem::take(&mut client.session.modes.owes_script_flush) => {
+                let mut parts = script_flushes(self.other_nodes());
+                parts.extend(self.listen(turn, client, token).pings);
+                ((!parts.is_empty()).then(|| Plan::alone(parts, Join::Nothing)), glance)
             }
             // Of the other commands, only EXEC and RESET change subscriptions.
             _ if !has_new_profile && !entry.is_exec && client.session.subscription_count() > 0 => {

@@ -132,9 +132,58 @@ fn a_waiting_consumer_claims_idle_entries_and_replicas_follow() {
 #[ignore = "needs several servers"]
 fn script_flush_on_the_primary_reaches_the_ports_of_its_replicas() {
     let (_cluster, mut pool) = one_shard(PATIENT);
-    let call = format!("EVALSHA {} 1 a", pool[1].ask("SCRIPT LOAD return(1)"));
-    pool[0].expect("SCRIPT FLUSH", "OK");
-    pool.iter_mut().for_each(|client| client.expect_in_last(&call, "NOSCRIPT"));
+    let flushes = [
+        ("SCRIPT FLUSH", "OK"),
+        ("MULTI; SCRIPT FLUSH; EXEC", "OK; QUEUED; [OK]"),
+        ("WATCH a; MULTI; SCRIPT FLUSH; EXEC", "OK; OK; QUEUED; [OK]"),
+    ];
+    for (flush, replies) in flushes {
+        for at in [0, 2] {
+            let call = format!("EVALSHA {} 1 a", pool[1].ask("SCRIPT LOAD return(1)"));
+            pool[at].expect(flush, replies);
+            pool.iter_mut().for_each(|client| client.expect_in_last(&call, "NOSCRIPT"));
+        }
+    }
+}
+
+/// The next reply or push. A link that opens late makes a tracking client drop its whole cache first.
+fn after_flushes(client: &mut Plain) -> String {
+    std::iter::repeat_with(|| client.next()).find(|it| it != "[invalidate nil]").unwrap()
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn broadcast_tracking_on_a_replica_reports_each_write_of_others_once() {
+    let (cluster, [mut writer, mut tracking, _]) = one_shard(PATIENT);
+    let mut reader = Plain::to(cluster.open(1, "reader-port"));
+    tracking.ask("HELLO 3; CLIENT TRACKING ON BCAST NOLOOP");
+    tracking.send("SET own 1");
+    assert_eq!(after_flushes(&mut tracking), "OK");
+    writer.ask("SET a 1; WAIT 2 0");
+    writer.ask("SET b 1; WAIT 2 0");
+    assert_eq!([tracking.next(), tracking.next()], ["[invalidate [a]]", "[invalidate [b]]"]);
+    tracking.expect("PING", "PONG");
+    // This client reads the replica's copy, so it must also hear when that copy changes.
+    reader.ask("HELLO 3");
+    reader.ask("CLIENT TRACKING ON BCAST");
+    writer.ask("SET c 1");
+    assert_eq!([after_flushes(&mut reader), reader.next()], ["[invalidate [c]]"; 2]);
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn broadcast_tracking_reports_a_write_once_after_a_split_request() {
+    let cluster = Cluster::of_two(0, PATIENT);
+    let mut tracking = cluster.connect(0);
+    let mut writer = cluster.connect(0);
+    tracking.ask("HELLO 3; CLIENT TRACKING ON BCAST");
+    tracking.send("MGET a b");
+    assert_eq!(after_flushes(&mut tracking), "[nil nil]");
+    for key in ["{b}1", "{b}2", "{b}3"] {
+        writer.ask(format!("SET {key} 1"));
+        assert_eq!(tracking.next(), format!("[invalidate [{key}]]"));
+        tracking.expect("EXISTS a b", "0");
+    }
 }
 
 #[test]

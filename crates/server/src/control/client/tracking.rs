@@ -180,6 +180,9 @@ pub(super) fn tracking(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<()
         redirect: wishes.redirect.map(|(id, _)| id),
         mode,
         noloop: wishes.noloop,
+        hears_primaries: server.cluster.is_on()
+            && call.session.via == Via::Forwarding
+            && call.session.port != PortRole::Reader,
         prefixes: Prefixes::new(prefixes),
         broken: AtomicBool::new(false),
     });
