@@ -206,10 +206,7 @@ impl Follower<'_> {
                     .find(|key| key.is_written && self.selection.has(key.db, key.name))
                 {
                     self.status.count_changes(1);
-                    match self.job.selection.is_everything() {
-                        true => self.signs.note(step.sign, key.name),
-                        false => self.signs.note_by_name(step.sign, key.db, key.name),
-                    }
+                    self.signs.note_by_name(step.sign, &[key.db], key.name);
                 }
                 if !self.job.fence.is_closed() && self.ledger.admit(&step, offset) {
                     admitted.push(Admitted { step, offset, probes: 0 });

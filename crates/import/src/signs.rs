@@ -30,9 +30,11 @@ pub struct Signs {
     field_removals: u64,
     /// One of the keys; a written one if there is any.
     pub example: Option<Vec<u8>>,
-    /// The keys of the removals, if only some keys are selected.
+    /// The keys of the removals.
     removed: Vec<Key>,
     removed_bytes: usize,
+    /// Some names did not fit.
+    lacks_names: bool,
 }
 
 /// What the source's counters show between two looks.
@@ -71,11 +73,11 @@ impl Signs {
         } += 1;
     }
 
-    /// The same, and keeps the name of a removal. The source also counts the expiries of keys that are not selected.
-    pub fn note_by_name(&mut self, sign: Sign, db: u64, name: &[u8]) {
+    /// The same, and keeps the name of a removal from one of these databases, for the cases in which the counts prove too little.
+    pub fn note_by_name(&mut self, sign: Sign, databases: &[u64], name: &[u8]) {
         self.note(sign, name);
         if sign != Sign::Written {
-            self.keep(Key { db, name: name.to_vec() });
+            databases.iter().for_each(|db| self.keep(Key { db: *db, name: name.to_vec() }));
         }
     }
 
@@ -83,13 +85,14 @@ impl Signs {
         if self.removed_bytes < REMOVED_BYTES_MAX {
             self.removed_bytes += weight(&key);
             self.removed.push(key);
+        } else {
+            self.lacks_names = true;
         }
     }
 
     /// The keys of all removals. `None` if some names were not kept.
     pub fn removed(&self) -> Option<&[Key]> {
-        (self.removed.len() as u64 == self.key_removals + self.field_removals)
-            .then_some(&self.removed)
+        (!self.lacks_names).then_some(&self.removed)
     }
 
     pub fn has_write(&self) -> bool {
@@ -103,6 +106,7 @@ impl Signs {
         self.writes += other.writes;
         self.key_removals += other.key_removals;
         self.field_removals += other.field_removals;
+        self.lacks_names |= other.lacks_names;
         other.removed.into_iter().for_each(|key| self.keep(key));
     }
 }
@@ -123,6 +127,11 @@ impl Allowances {
     /// Whether the source has lately removed any key or field by itself.
     pub fn has_removals(&self) -> bool {
         self.0.iter().any(|entry| entry.counted.keys + entry.counted.fields > 0)
+    }
+
+    /// Whether fields have lately expired. Their count need not match any number of reports.
+    pub fn has_field_removals(&self) -> bool {
+        self.0.iter().any(|entry| entry.counted.fields > 0)
     }
 
     /// Whether the counters have lately shown a write. Its report passes for that of an expiry which is counted but not yet

@@ -1,5 +1,6 @@
 //! `larder import` and `larder compare` between Larder nodes. `cargo xtask check import` tests them with other servers and under load.
 
+mod hidden_statistics;
 mod returning;
 mod switching;
 

@@ -55,7 +55,10 @@ impl<'a> Attribution<'a> {
         if self.job.selection.is_everything()
             || (!self.job.follows && self.job.selection.only_db.is_none())
         {
-            return names.iter().for_each(|name| self.signs.note(Sign::KeyRemoved, name));
+            names
+                .iter()
+                .for_each(|name| self.signs.note_by_name(Sign::KeyRemoved, databases, name));
+            return;
         }
         let (first, rest) = names.split_at(FIRST_KEYS.min(names.len()));
         for batch in std::iter::once(first).chain(rest.chunks(BATCH_KEYS)) {
@@ -102,7 +105,7 @@ impl<'a> Attribution<'a> {
                 _ if volatile_hashes.may_contain(name) => Sign::FieldsRemoved,
                 _ => Sign::Written,
             };
-            self.signs.note_by_name(sign, db, name);
+            self.signs.note_by_name(sign, &[db], name);
         }
         self.pair = Some(pair);
         Ok(())

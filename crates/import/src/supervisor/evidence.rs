@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use larder_admin::operation::{Failure, Operator};
 use larder_admin::restore::values::shown;
+use larder_base::sort::CompactSort;
 
 use super::watch::Look;
 use crate::compare::{self, Finding, Pair, Party, Terms};
@@ -101,14 +102,18 @@ impl Evidence {
             };
             self.note_write(dropped.example.map(|key| format!("{doubt}key '{}'", shown(&key))));
         } else if self.lost.is_none()
-            && !job.selection.is_everything()
+            && (!job.selection.is_everything() || !self.counts_calls)
             && self.allowances.may_hide_deletion(&dropped)
         {
-            // The counted expiries may be those of other keys. A removal that cannot be checked counts as a deletion.
-            let checked =
-                dropped.removed().and_then(|keys| surviving_key(job, &look.shape, keys).ok());
+            // The counted expiries may be those of other keys or of fields, or one name may stand for an expiry and a write.
+            // A removal that cannot be checked counts as a write.
+            let are_counts_exact =
+                job.selection.is_everything() && !self.allowances.has_field_removals();
+            let check = |keys| surviving_key(job, &look.shape, keys, are_counts_exact).ok();
+            let checked = dropped.removed().and_then(check);
             if let Some(key) = checked.unwrap_or(dropped.example) {
-                self.note_write(Some(format!("possibly a deletion in key '{}', which cannot be told from an expiry or an eviction", shown(&key))));
+                let kind = if are_counts_exact { "write" } else { "deletion" };
+                self.note_write(Some(format!("possibly a {kind} in key '{}', which cannot be told from an expiry or an eviction", shown(&key))));
             }
         }
         reached.into_iter().for_each(|time| self.allowances.retire(time));
@@ -225,20 +230,29 @@ impl Evidence {
     }
 }
 
-/// One of the keys in which the target still has what the source has removed.
-fn surviving_key(job: &Job, source: &Shape, removed: &[Key]) -> Result<Option<Vec<u8>>> {
+/// One of the keys in which the target still has what the source has removed. If the counts are exact, they explain the keys that
+/// are gone from the source, whatever the target's clients have stored under those names since.
+fn surviving_key(
+    job: &Job,
+    source: &Shape,
+    removed: &[Key],
+    are_counts_exact: bool,
+) -> Result<Option<Vec<u8>>> {
     let target = job.target_view.lock().shape.clone();
     let parties = [
         Party { endpoint: &job.source, shape: source },
         Party { endpoint: &job.target, shape: &target },
     ];
     let mut pair = Pair::open(parties, &job.selection)?;
+    let mut removed: Vec<&Key> = removed.iter().collect();
+    removed.compact_sort_by_key(|key| key.db);
     for batch in removed.chunk_by(|a, b| a.db == b.db).flat_map(|run| run.chunks(BATCH_KEYS)) {
         let Some(first) = batch.first() else { continue };
         let names: Vec<Vec<u8>> = batch.iter().map(|key| key.name.clone()).collect();
         for ([original, copy], name) in pair.read(first.db, &names)?.into_iter().zip(names) {
             let is_due = original.is_absent()
-                && copy.deadline().is_some_and(|it| it.0 <= side::now().0 + DUE_MS);
+                && (are_counts_exact
+                    || copy.deadline().is_some_and(|it| it.0 <= side::now().0 + DUE_MS));
             if !is_due && original.difference(&copy, pair.tolerance).is_some() {
                 return Ok(Some(name));
             }
