@@ -158,6 +158,7 @@ pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<Vec<String>,
             let all = incoming.entry(*to).or_default();
             *all = all.union(slots);
         } else if let Step::Replicate { node, primary } = step {
+            super::readers::check_pair(session, *node, *primary)?;
             check_replication_login(session, *node, *primary)?;
             let slots = draft.layout.node(*primary).map(|it| it.slots.clone());
             super::readers::check(session, *node, &slots.unwrap_or_default())?;

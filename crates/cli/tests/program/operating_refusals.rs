@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
-use larder_testing::{free_port, until};
+use larder_testing::{Peer, free_port, until};
 
 use crate::harness::PROGRAM;
 use crate::harness::operated::Operated;
@@ -87,4 +87,20 @@ fn a_standalone_server_has_a_status_and_takes_a_first_password() {
     cluster.expect("rotate-password @0 --new-pass pw --yes", 0, &["Done"]);
     cluster.expect("status @0", 3, &["NOAUTH", "LARDER_PASSWORD"]);
     cluster.expect("status @0 -a pw", 0, &["2 nodes"]);
+}
+
+#[test]
+#[ignore = "needs Redis 7.4, Redis 7.0 and Valkey 9.1"]
+fn redis_7_4_and_valkey_do_not_replicate_each_other() {
+    let mut cluster = Operated::start("a", "");
+    for peer in [Peer::Redis74, Peer::Valkey91, Peer::Redis70] {
+        cluster.add(&peer.server(), "");
+    }
+    for pair in ["@1 @2", "@2 @1"] {
+        let phrases = ["cannot share a shard", "Redis 7.4", "Valkey 9.1", UNCHANGED];
+        cluster.expect(&format!("create {pair} --replicas 1 --dry-run"), 1, &phrases);
+    }
+    for pair in ["@0 @1", "@2 @0", "@3 @2"] {
+        cluster.expect(&format!("create {pair} --replicas 1 --dry-run"), 0, &[]);
+    }
 }
