@@ -21,7 +21,7 @@ const WHOLE_CLUSTER: &str = "--whole-cluster";
 const ADDRESS_IDS: [&str; 2] = ["address", "addresses"];
 /// Ignoring the database of a URL would make these subcommands overwrite more than the user expects.
 const OVERWRITE_ALL_DATABASES: [&str; 1] = ["restore"];
-/// These subcommands act on the very node that they are given, so no other may be chosen for them.
+/// These subcommands act on the very node that they are given, so no other may be chosen for them, unless `--from` names it.
 const NEED_NAMED_NODE: [&str; 2] = ["failover", "keep"];
 
 /// Declares `-h` and `-p` for each subcommand that takes an address, for help and completions.
@@ -279,7 +279,9 @@ impl<'c> Line<'c> {
             || self.has_address_option()
             || self.host.is_some()
             || self.port.is_some();
-        if is_named || NEED_NAMED_NODE.contains(&self.command.get_name()) {
+        let needs_name =
+            NEED_NAMED_NODE.contains(&self.command.get_name()) && !self.has_option("from");
+        if is_named || needs_name {
             return Ok(());
         }
         // Under the name redis-cli, the default address is that program's.

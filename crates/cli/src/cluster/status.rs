@@ -37,9 +37,15 @@ pub fn run(arguments: &Arguments, access: Result<Access, String>, login: &Login)
         let mut pool = Pool::new(access, REQUEST_TIMEOUT);
         pool.expected_region = region;
         let mut survey = pool.survey(&arguments.address).map_err(|error| {
-            let is_refused = error.reply().is_some() && !error.has_code("LOADING");
+            let is_loading = error.has_code("LOADING");
+            let is_refused = error.reply().is_some() && !is_loading;
             let code = if is_refused { UNKNOWN } else { Verdict::Down.exit_code() };
-            let failure = Failure::from(error);
+            let mut failure = Failure::from(error);
+            if is_loading {
+                failure = failure.advise(
+                    "A loading node does not show its cluster, which may be serving. Name another node, or wait for the load.",
+                );
+            }
             (format!("{failure}\n{}", failure.advice()), code)
         })?;
         pool.compare(&mut survey, &|_| true);

@@ -118,8 +118,13 @@ fn status_shows_how_far_a_loading_member_is() {
     cluster[1].ask("SAVE");
     let (seed, sentence) =
         (cluster[0].address(), format!("Node {} is loading its data: ", cluster[1].address()));
+    let loading = cluster[1].address();
     std::thread::scope(|scope| {
         scope.spawn(|| cluster[1].restart().unwrap());
+        until("the loading node's own status names the way on", || {
+            let text = String::from_utf8(run(&["cluster", "status", &loading]).stderr).unwrap();
+            text.contains("is loading its data") && text.contains("Name another node")
+        });
         await_rising_share(&seed, &sentence);
     });
     settled([&cluster[0], &cluster[1]]);

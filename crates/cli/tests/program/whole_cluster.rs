@@ -92,6 +92,9 @@ fn the_tools_find_the_cluster_after_its_first_node_has_died() {
         let mut client = Client::to(up.port);
         client.ask_any("SET greeting hello") == "OK" && client.ask("WAIT 2 1000") == 2
     });
+    let plan = up.ask(&format!("cluster failover --from 127.0.0.1:{} --dry-run", up.port));
+    assert!(plan.contains("the primary of its shard"), "{plan}");
+    assert!(!up.run("cluster failover --dry-run").0, "the node to promote is never guessed");
     signal(process_of(up.port), "-KILL").unwrap();
     until("a replica serves", || up.run("cli get greeting") == (true, "hello".to_owned()));
     assert!(up.run("cluster status").1.contains("does not answer"));
