@@ -51,7 +51,6 @@ def play(pages: list[str], larder: Path, redis_server: Path, long: bool) -> bool
         tools = Path(folder, "bin")
         tools.mkdir()
         (tools / "larder").symlink_to(larder)
-        (tools / "redis-sentinel").symlink_to(redis_server)
         # Without -e, redis-cli exits with 0 after an error reply.
         cli = shlex.quote(str(redis_server.with_name("redis-cli")))
         (tools / "redis-cli").write_text(f'#!/bin/sh\nexec {cli} -e "$@"\n')

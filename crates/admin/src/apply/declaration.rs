@@ -41,6 +41,7 @@ pub struct Declaration {
     /// Replaces the outdated pods of the StatefulSet.
     pub restarts_pods: bool,
     /// Values that count as declared where a node runs with them, so that a cluster keeps a former default of its files.
+    /// `apply` stores such a value in the settings, unless `options` names that option. The Helm chart uses this in upgrades.
     pub(super) keep_options: BTreeMap<String, String>,
     pub(super) no_loss: Option<bool>,
     pub(super) unsharded: Option<DatabaseSet>,
@@ -48,7 +49,7 @@ pub struct Declaration {
     /// The rules of each user, with its passwords.
     pub(super) users: Option<BTreeMap<String, Vec<String>>>,
     pub(super) restore_from: Option<PathBuf>,
-    /// Its name, and the numbered name of its pods.
+    /// The StatefulSet to scale, and the numbered name of its pods. It grows before the checks, and shrinks after the nodes have left.
     pub(super) stateful_set: Option<(String, String)>,
 }
 
