@@ -128,7 +128,7 @@ pub struct Tracker {
     /// It is not told of its own changes.
     pub noloop: bool,
     /// The connection reads only from primaries, and has links on which they report their changes.
-    pub hears_primaries: bool,
+    pub hears_primaries: AtomicBool,
     /// Broadcast prefixes, the empty one for every key.
     pub prefixes: Prefixes,
     /// The connection that it redirects to is gone.
@@ -143,7 +143,9 @@ impl Tracker {
 
     /// Whether the changes of this node only repeat those that its primary broadcasts to the connection.
     fn hears_twice(&self, engine: &Engine) -> bool {
-        self.hears_primaries && self.mode == Mode::Broadcast && engine.journal.follows()
+        self.mode == Mode::Broadcast
+            && self.hears_primaries.load(Ordering::Acquire)
+            && engine.journal.follows()
     }
 }
 
@@ -635,7 +637,7 @@ mod tests {
                 redirect: None,
                 mode: Mode::Read,
                 noloop: false,
-                hears_primaries: false,
+                hears_primaries: AtomicBool::new(false),
                 prefixes: Prefixes::default(),
                 broken: AtomicBool::new(false),
             })

@@ -84,6 +84,10 @@ fn reads_here(call: &mut Call<'_, '_, '_>, on: bool) -> Result<(), CommandError>
         Via::Link if on => call.session.set_port(PortRole::Reader),
         Via::Link | Via::Direct | Via::Forwarding => call.session.modes.reads_here = on,
     }
+    // A client that caches values from this node's copy must hear when the copy changes.
+    if let Some(tracker) = call.session.tracker.as_ref().filter(|_| on) {
+        tracker.hears_primaries.store(false, std::sync::atomic::Ordering::Release);
+    }
     call.reply().ok();
     Ok(())
 }

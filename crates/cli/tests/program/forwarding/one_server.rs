@@ -166,8 +166,12 @@ fn broadcast_tracking_on_a_replica_reports_each_write_of_others_once() {
     // This client reads the replica's copy, so it must also hear when that copy changes.
     reader.ask("HELLO 3");
     reader.ask("CLIENT TRACKING ON BCAST");
-    writer.ask("SET c 1");
+    writer.ask("SET c 1; WAIT 2 0");
     assert_eq!([after_flushes(&mut reader), reader.next()], ["[invalidate [c]]"; 2]);
+    assert_eq!(tracking.next(), "[invalidate [c]]");
+    tracking.expect("READONLY", "OK");
+    writer.ask("SET d 1");
+    assert_eq!([tracking.next(), tracking.next()], ["[invalidate [d]]"; 2]);
 }
 
 #[test]

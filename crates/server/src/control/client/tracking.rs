@@ -180,9 +180,12 @@ pub(super) fn tracking(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<()
         redirect: wishes.redirect.map(|(id, _)| id),
         mode,
         noloop: wishes.noloop,
-        hears_primaries: server.cluster.is_on()
-            && call.session.via == Via::Forwarding
-            && call.session.port != PortRole::Reader,
+        hears_primaries: AtomicBool::new(
+            server.cluster.is_on()
+                && call.session.via == Via::Forwarding
+                && call.session.port != PortRole::Reader
+                && !call.session.modes.reads_here,
+        ),
         prefixes: Prefixes::new(prefixes),
         broken: AtomicBool::new(false),
     });
