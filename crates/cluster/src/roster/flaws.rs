@@ -50,9 +50,11 @@ pub(crate) enum Flaw {
     GrantIsForgotten,
     LoadingNodeConfirmsRestart,
     LoadingNodeVotesForAnyCopy,
-    // These only keep a shard down, or without its replica.
+    // The next two keep a shard in no-loss mode down.
     StandstillEndsCandidacy,
     GuardedPrimaryIgnoresLostMajority,
+    // The rest concern clusters without keepers.
+    VotersForgetFailover,
     MisledReplicaStays,
     FormerPrimaryStaysEmpty,
 }

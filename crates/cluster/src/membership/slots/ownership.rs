@@ -253,8 +253,13 @@ impl Core {
             self.members.unclaimed.insert(slot);
         }
         if changed {
-            if concerns_this_shard || !lost.is_empty() {
-                // A replica that restarts without knowing the slots of its shard takes its own keys for foreign ones.
+            // A majority that restarts without knowing of a failover lets the former primary serve again. A large cluster has too
+            // many failovers at once to write the file for each.
+            let is_failover = claim.followed.is_some()
+                && self.is_small()
+                && !flaws::has(Flaw::VotersForgetFailover);
+            // A replica that restarts without knowing the slots of its shard takes its own keys for foreign ones.
+            if concerns_this_shard || !lost.is_empty() || is_failover {
                 self.save_unsynced();
                 self.topology_changed();
             } else {

@@ -137,7 +137,8 @@ impl World {
         let slow = |it| fault(0, Kind::SlowDisk(fsync_ms), it, 40 * fsync_ms);
         let slow: Vec<Fault> = self.members().map(slow).collect();
         let during_decision = self.rng.below(3 * fsync_ms.unsigned_abs() + 150).cast_signed();
-        let plan = match scene.unwrap_or_else(|| self.rng.below(7)) {
+        let scene = scene.unwrap_or_else(|| self.rng.below(7));
+        let plan = match scene {
             0 => vec![fault(0, Kind::Kill, self.any_member(), ms)],
             1 => [slow, vec![fault(0, Kind::Kill, primary, ms)]].concat(),
             2 => vec![fault(0, Kind::Shutdown, primary, ms + 5000)],
@@ -162,7 +163,8 @@ impl World {
                 lags.chain([fault(3000, Kind::Kill, primary, self.setup.timeout / 2)]).collect()
             }
         };
-        self.audit.is_lossless = true;
+        // Without keepers, a former primary cannot compare its copy with that of a successor which has crashed at once.
+        self.audit.is_lossless = self.setup.mode != Mode::Votes || scene != DYING_CANDIDATE;
         self.play(&plan, images)
     }
 

@@ -15,7 +15,9 @@ use super::restarts::{
 };
 use super::rounds::{run, run_dying_candidates};
 use super::setup::{Mode, Setup};
-use super::votes::{lose_a_primary_without_keepers, return_with_fewer_slots};
+use super::votes::{
+    lose_a_primary_without_keepers, restart_without_the_successor, return_with_fewer_slots,
+};
 use super::world::{STEP_MS, World};
 use crate::sim::scenarios::for_each_seed;
 
@@ -32,6 +34,11 @@ fn without_keepers_the_loser_of_an_election_follows_the_winner() {
 #[test]
 fn without_keepers_a_former_primary_follows_a_successor_with_more_slots() {
     for_each_seed(2, return_with_fewer_slots);
+}
+
+#[test]
+fn without_keepers_a_failover_outlasts_the_crash_of_all_nodes() {
+    for_each_seed(2, restart_without_the_successor);
 }
 
 #[test]

@@ -13,7 +13,9 @@ use super::restarts::{
 use super::rounds::run;
 use super::setup::Mode;
 use super::slow_disks::{abandon_a_proposal, crash_among_five_copies, crash_beside_standstills};
-use super::votes::{lose_a_primary_without_keepers, return_with_fewer_slots};
+use super::votes::{
+    lose_a_primary_without_keepers, restart_without_the_successor, return_with_fewer_slots,
+};
 use crate::roster::flaws::{CURRENT, Flaw};
 use crate::sim::scenarios::variable;
 
@@ -36,6 +38,7 @@ const OF_FAILOVER: &[(Flaw, Run, u64)] = &[
     (Flaw::LoadingNodeVotesForAnyCopy, fail_beside_a_stale_replica, 0),
     (Flaw::StandstillEndsCandidacy, crash_beside_standstills, 0),
     (Flaw::GuardedPrimaryIgnoresLostMajority, cut_a_primary_from_the_keepers, 0),
+    (Flaw::VotersForgetFailover, restart_without_the_successor, 0),
     (Flaw::MisledReplicaStays, lose_a_primary_without_keepers, 105),
     (Flaw::FormerPrimaryStaysEmpty, return_with_fewer_slots, 0),
 ];

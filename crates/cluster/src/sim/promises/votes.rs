@@ -49,9 +49,27 @@ pub fn return_with_fewer_slots(seed: u64, print: bool) -> Result<(), String> {
     world.run(3000)?;
     world.stop(0, false);
     world.machines[0].files.nodes_conf = older;
-    world.run_until("a replica takes over", 10_000, |it| {
-        it.primary_of(0).map(drop).ok_or(String::new())
-    })?;
+    await_successor(&mut world)?;
     world.start(0);
     world.await_healing()
+}
+
+/// All nodes crash just after a failover, and all but the successor return. The former primary must not serve again.
+pub fn restart_without_the_successor(seed: u64, print: bool) -> Result<(), String> {
+    let quick = |drawn| Setup { copies: 2, timeout: 1000, fsync_ms: 0, ..drawn };
+    let mut world = World::in_mode(Mode::Votes, seed, print, quick)?;
+    world.stop(0, true);
+    await_successor(&mut world)?;
+    world.run(100)?;
+    let machines: Vec<usize> = world.members().collect();
+    machines.iter().for_each(|machine| world.stop(*machine, true));
+    machines.iter().filter(|it| **it != 3).for_each(|machine| world.start(*machine));
+    world.run(world.setup.load_ms + 5000)?;
+    world.start(3);
+    world.await_healing()
+}
+
+fn await_successor(world: &mut World) -> Result<(), String> {
+    let serves = |world: &World| world.primary_of(0).map(drop).ok_or(String::new());
+    world.run_until("a replica takes over", 10_000, serves)
 }
