@@ -39,6 +39,7 @@ fn messages() -> Vec<Vec<u8>> {
         force_vote: false,
         reads_extensions: true,
         reads_short: true,
+        release: None,
         status: 0,
     };
     let about = |node: &str| Gossip {
@@ -112,12 +113,23 @@ fn frames(bytes: &[u8], size: usize, sender: SenderState) -> (Vec<Vec<u8>>, bool
     (frames, true)
 }
 
+/// A link that is not rejected loses no byte.
+fn screen(bytes: &[u8], size: usize) {
+    let mut screen = bus::Screen::default();
+    let mut passed: Vec<u8> =
+        bytes.chunks(size).flat_map(|it| screen.pass(it.to_vec()).0).collect();
+    if !screen.is_rejected() {
+        passed.extend(screen.admit());
+        assert_eq!(passed, bytes);
+    }
+}
+
 /// A core that knows one peer, and gets the bytes on an inbound link.
 fn drive(bytes: &[u8], size: usize) {
     let nodes_conf = format!(
         "{ME} 127.0.0.1:1@10001 myself,master - 0 0 1 connected 0-9\n\
          {PEER} 127.0.0.2:1@10001 master - 0 0 2 connected 10-19\n\
-         vars currentEpoch 2 lastVoteEpoch 0\n"
+         vars currentEpoch 2 lastVoteEpoch 0 writtenBy 0.7\n"
     );
     let start = Start { nodes_conf: Some(nodes_conf), seed: 1, ..Start::default() };
     let mut settings = Settings::default();
@@ -154,5 +166,6 @@ fuzz_target!(|input: &[u8]| {
             }
         }
     }
+    screen(&bytes, usize::from(*size) + 1);
     drive(&bytes, usize::from(*size) * 64 + 512);
 });

@@ -13,6 +13,7 @@ pub mod hash;
 pub mod limits;
 pub mod modules;
 pub mod number;
+pub mod release;
 pub mod replication;
 pub mod rng;
 pub mod slot;

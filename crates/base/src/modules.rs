@@ -78,7 +78,7 @@ pub fn of_library(path: &str) -> Result<&'static Provided, Option<&'static Missi
     provided.ok_or_else(|| MISSING.iter().find(|it| it.library.is_some_and(|it| file.contains(it))))
 }
 
-/// A value type that Larder 0.1 cannot read, nor Redis or Valkey without a module.
+/// A value type that Redis and Valkey cannot read without a module.
 #[derive(Debug)]
 pub struct ValueType {
     /// The answer of TYPE.

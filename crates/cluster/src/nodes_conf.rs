@@ -21,6 +21,7 @@
 //! | `inSync ID,ID...` | on a keeper: the nodes that had the data of their shards |
 //! | `grantMs N` | with keepers: the longest grant that this node may have given |
 //! | `votesWhileLoading 1` | all members know that a loading replica is no copy |
+//! | `writtenBy RELEASE` | the release that wrote the file, since 0.7 |
 //! | `leftCluster 1` | this node was reset, and does not join its seeds |
 //! | `removedNodes ID,ID...` | nodes that an operator has removed |
 //!
@@ -29,6 +30,7 @@
 
 use std::fmt::Write as _;
 
+use larder_base::release::Release;
 use larder_base::{DatabaseSet, Slot, number};
 use thiserror::Error;
 
@@ -77,6 +79,8 @@ pub struct NodesConf {
     pub removed_places: Vec<u64>,
     /// This node has made a rescue, and restores this mode when the other nodes have returned.
     pub rescued_mode: Option<Mode>,
+    /// The release that wrote the file, if it says so.
+    pub written_by: Option<Release>,
     /// Variables that this version does not know. They are not kept.
     pub skipped: Vec<String>,
 }
@@ -241,6 +245,8 @@ impl NodesConf {
                 self.grant_ms = Some(number()?);
             } else if name == "votesWhileLoading" {
                 self.may_vote_while_loading = number()? != 0;
+            } else if name == "writtenBy" {
+                self.written_by = Release::parse(value);
             } else if name == "leftCluster" {
                 self.left_cluster = number()? != 0;
             } else if name == "removedNodes" {
@@ -291,6 +297,9 @@ impl NodesConf {
             "vars currentEpoch {} lastVoteEpoch {}",
             self.current_epoch, self.last_vote_epoch
         );
+        if let Some(release) = self.written_by {
+            let _ = write!(text, " writtenBy {release}");
+        }
         if let Some(id) = self.synced_history {
             let _ = write!(text, " syncedHistory {id}");
         }

@@ -3,6 +3,7 @@
 use thiserror::Error;
 
 use larder_base::bytes::Reader;
+use larder_base::release::Release;
 
 use super::extensions::Extensions;
 use super::introduction::{INTRODUCTION_VERSION, Introduction};
@@ -91,6 +92,7 @@ fn read_header(port: u16, bytes: &mut Reader<'_>) -> Option<(Header, u16)> {
         force_vote: marks & 2 != 0,
         reads_extensions: marks & 4 != 0,
         reads_short: forms & 128 != 0,
+        release: (forms & 127 != 0).then_some(Release::new(0, forms & 127)),
         status,
         roster,
         settings,

@@ -105,7 +105,8 @@ fn write_header(header: &Header, kind: u16, count: u16, out: &mut Vec<u8>) {
             | u8::from(header.force_vote) << 1
             | u8::from(header.reads_extensions) << 2,
     );
-    out.extend([u8::from(header.reads_short) << 7, header.status]);
+    let release = header.release.map_or(0, |release| release.minor & 127);
+    out.extend([u8::from(header.reads_short) << 7 | release, header.status]);
 }
 
 /// Writes the body and returns the number of extensions.

@@ -13,6 +13,7 @@ mod extensions;
 mod failover;
 mod introduction;
 mod reader;
+mod screen;
 mod services;
 mod short;
 mod upkeep;
@@ -23,6 +24,7 @@ pub use extensions::{ExtensionSet, Extensions};
 pub use failover::FailoverNotice;
 pub use introduction::{ClusterSecret, Identity, Introduction, Nonces, Token};
 pub use reader::{BadStream, FrameReader, SenderState};
+pub use screen::{Screen, Suspect};
 pub use services::ServiceNotice;
 pub use short::{full_len, shorten};
 pub use upkeep::UpkeepNotice;
@@ -30,6 +32,7 @@ pub use upkeep::UpkeepNotice;
 use std::fmt;
 
 use larder_base::limits::MIB;
+use larder_base::release::Release;
 
 use crate::SlotSet;
 use crate::node_id::NodeId;
@@ -62,6 +65,11 @@ const SETTINGS: u16 = 0x4C11;
 const SHORT: u16 = 0x4C12;
 /// Bit of the type field that announces a light header.
 const LIGHT: u16 = 0x8000;
+
+const _: () = assert!(
+    Release::CURRENT.major == 0 && Release::CURRENT.minor < 128,
+    "the header holds only the minor number of a release: give this one a greater number there"
+);
 
 /// The summary of a node's settings. Servers without settings send zeros.
 pub type SettingsSummary = [u8; 13];
@@ -98,7 +106,7 @@ pub mod flags {
     pub const PRIMARY_FAILED: u16 = 8192;
 }
 
-/// Bits of the last byte of the header, in which a Larder node reports its state. Redis, Valkey and earlier versions of Larder
+/// Bits of the last byte of the header, in which a Larder node reports its state. Redis and Valkey
 /// send 0 there and ignore it.
 pub mod status {
     /// The sender fills this byte in.
@@ -232,6 +240,8 @@ pub struct Header {
     pub reads_extensions: bool,
     /// The sender reads [short](shorten) heartbeats. It says so in a byte that other servers leave empty and ignore.
     pub reads_short: bool,
+    /// The sender's release, in the other seven bits of that byte. Releases before 0.7 leave them empty.
+    pub release: Option<Release>,
     /// See [`status`].
     pub status: u8,
     /// The sender's roster, in bytes that other servers leave empty and ignore.

@@ -90,12 +90,15 @@ impl FrameReader {
 }
 
 /// What to do with a frame of this length.
-enum Framing {
+pub(super) enum Framing {
     Read(usize),
     Skip(usize),
 }
 
-fn framing(start: &[u8; LIGHT_HEADER_BYTES], sender: SenderState) -> Result<Framing, BadStream> {
+pub(super) fn framing(
+    start: &[u8; LIGHT_HEADER_BYTES],
+    sender: SenderState,
+) -> Result<Framing, BadStream> {
     let [s0, s1, s2, s3, l0, l1, l2, l3, v0, v1, _, _, k0, k1, c0, c1] = *start;
     if [s0, s1, s2, s3] != *SIGNATURE {
         return Err(BadStream::Signature);

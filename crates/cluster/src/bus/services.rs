@@ -32,7 +32,7 @@ pub struct ServiceNotice {
     pub has_short_lease: bool,
     /// It is a replica that was in sync until its primary's links closed and its port began to refuse connections.
     pub saw_crash: bool,
-    /// Whether its disk has worked for a while. Releases before 0.4 do not say.
+    /// Whether its disk has worked for a while. `None` until the node has said so.
     pub disk_works: Option<bool>,
     /// It is a replica that lags or has a bad disk, and so is not in sync even if its link is up.
     pub is_behind: bool,

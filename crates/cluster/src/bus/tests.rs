@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn header() -> Header {
+pub(super) fn header() -> Header {
     Header {
         settings: [7; 13],
         roster: Stamp { founding: 3, number: 4, is_active: true },
@@ -25,6 +25,7 @@ fn header() -> Header {
         force_vote: false,
         reads_extensions: true,
         reads_short: true,
+        release: Some(Release::CURRENT),
         status: status::PRESENT | status::ENDING,
     }
 }

@@ -1,5 +1,6 @@
 //! What this node says in its messages: the header, and in heartbeats also some other nodes.
 
+use larder_base::release::Release;
 use larder_base::time::Millis;
 
 use crate::bus::{Body, ExtensionSet, FailoverNotice, Gossip, Header, Kind, flags, status};
@@ -44,6 +45,7 @@ impl Core {
             force_vote: self.election.is_forced(),
             reads_extensions: true,
             reads_short: true,
+            release: Some(Release::CURRENT),
             status: self.status(),
             roster: self.keepers.agent().stamp(),
             settings: me.settings_summary.unwrap_or_default(),

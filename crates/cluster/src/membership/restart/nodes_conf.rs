@@ -3,6 +3,7 @@
 //! A node that starts alone claims the slots of its keys, but takes no epoch that would beat their owner.
 
 use larder_base::Slot;
+use larder_base::release::Release;
 use larder_base::time::Millis;
 
 use crate::bus::{Address, Extensions, flags};
@@ -37,6 +38,7 @@ impl Core {
             in_sync: self.restart.shard_restart.in_sync.keys().copied().collect(),
             grant_ms: self.has_keepers().then(|| self.detection.longest_grant_ms()),
             may_vote_while_loading: self.may_vote_while_loading(),
+            written_by: Some(Release::CURRENT),
             ..NodesConf::default()
         };
         self.slots.save(&mut conf);
