@@ -45,8 +45,9 @@ use larder_server::startup::memcached::AsMemcached;
 #[global_allocator]
 static ALLOCATOR: alloc::Counting = alloc::Counting;
 
-/// The exit status of `larder server` if another program has one of its ports. packaging/larder.service does not restart it then.
-const PORT_TAKEN: u8 = 78;
+/// The exit status of `larder server` if another program has one of its ports, or a peer is too old. packaging/larder.service does not
+/// restart it then.
+const BAD_CONFIGURATION: u8 = 78;
 
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
@@ -97,7 +98,7 @@ fn main() -> ExitCode {
         _ => {}
     }
     // In the place of redis-server, every failure has that program's status.
-    serve(base.as_deref(), args, None, if is_subcommand { PORT_TAKEN } else { 1 })
+    serve(base.as_deref(), args, None, if is_subcommand { BAD_CONFIGURATION } else { 1 })
 }
 
 /// Runs the server with a file and options as redis-server takes them, after the lines of `base`.
@@ -143,6 +144,10 @@ fn serve(
         Err(StartError::PortTaken(reason)) => {
             complain(&reason);
             ExitCode::from(status_if_port_taken)
+        }
+        Err(StartError::OldPeer(reason)) => {
+            complain(&reason);
+            ExitCode::from(BAD_CONFIGURATION)
         }
         Err(StartError::Other(reason)) => finish(Err(reason)),
     }

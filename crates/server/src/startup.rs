@@ -4,6 +4,7 @@
 mod features;
 pub mod launcher;
 pub mod memcached;
+mod old_peers;
 mod plain_members;
 pub mod rehearsal;
 
@@ -45,6 +46,8 @@ use crate::worker::Worker;
 pub enum StartError {
     /// Another program listens on one of its ports. A supervisor that tried again would take the port when that program restarts.
     PortTaken(String),
+    /// A peer is outside the window of rolling upgrades. No file has changed, and another attempt would fare no better.
+    OldPeer(String),
     /// Any other reason.
     Other(String),
 }
@@ -100,7 +103,12 @@ pub fn serve(
         return Err(StartError::PortTaken(reason));
     }
     let result = run(raw, config, memory, supervisor, background, memcached);
-    Ok(result.inspect_err(|reason| warning(reason))?)
+    result.inspect_err(|error| {
+        let (StartError::PortTaken(reason)
+        | StartError::OldPeer(reason)
+        | StartError::Other(reason)) = error;
+        warning(reason);
+    })
 }
 
 /// The same from the moment on when there is a log.
@@ -111,7 +119,7 @@ fn run(
     supervisor: Supervisor,
     background: bool,
     mut memcached: Option<AsMemcached>,
-) -> Result<(), String> {
+) -> Result<(), StartError> {
     let tls = memcached.as_mut().and_then(AsMemcached::take_certificates);
     let stored = held_settings::start::read(raw, config)?;
     let (server, reactors) = open(raw, stored.config(), memory, tls)?;
@@ -178,7 +186,7 @@ fn run(
     }
     // Its last act is to write nodes.conf.
     if bus.is_some_and(|bus| bus.join().is_err()) {
-        return Err("The cluster bus panicked".to_owned());
+        return Err("The cluster bus panicked".to_owned().into());
     }
     cluster::no_loss::note_orderly_end(&*server);
     if let Some(Err(error)) = server.tier.get().map(|tier| tier.folder.clear()) {
@@ -215,7 +223,7 @@ fn open(
     mut config: Config,
     memory: MemoryProbe,
     tls: Option<TlsConfig>,
-) -> Result<(Arc<Server>, Vec<Reactor>), String> {
+) -> Result<(Arc<Server>, Vec<Reactor>), StartError> {
     validation::check_options(&config)?;
     let count = worker_count(&config);
     lower_maxclients(&mut config, count);
@@ -227,6 +235,7 @@ fn open(
     if let Some(tls) = tls.as_ref().filter(|_| config.cluster_enabled && config.tls_cluster) {
         plain_members::require_none(&config, tls)?;
     }
+    old_peers::require_none(&config, tls.as_ref()).map_err(StartError::OldPeer)?;
     let listeners = BoundListeners::open(&config, tls.as_ref())?;
     let (mut reactors, mut workers) = (Vec::new(), Vec::new());
     for _ in 0..count {

@@ -63,6 +63,7 @@ mod mixed;
 mod module_types;
 mod no_loss;
 mod no_loss_restarts;
+mod old_peers;
 mod operating;
 mod operating_advice;
 mod operating_refusals;

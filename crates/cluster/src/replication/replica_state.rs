@@ -20,8 +20,6 @@ pub struct Capabilities {
     pub third_region_rules: bool,
     /// It knows `local` prefixes of regions, and changes of prefixes.
     pub new_region_prefixes: bool,
-    /// It is a Larder that reads JSON documents and Bloom filters.
-    pub module_types: bool,
     /// It is a Larder whose options forbid its promotion.
     pub is_never_promoted: bool,
 }
@@ -184,6 +182,12 @@ impl ReplicaState {
         Ok(Answer::Ok)
     }
 
+    /// Whether it is known to be outside the window of rolling upgrades. The handshake tells only 0.1 from 0.5.
+    #[must_use]
+    pub fn is_too_old(&self) -> bool {
+        self.is_larder && !self.capabilities.second_region_rules && !self.snapshot_only
+    }
+
     fn option(&mut self, now: Millis, name: &[u8], value: &[u8]) -> Result<Answer, String> {
         const NOT_A_NUMBER: &str = "ERR value is not an integer or out of range";
         let number = || number::parse_u64(value).ok_or_else(|| NOT_A_NUMBER.to_owned());
@@ -208,7 +212,6 @@ impl ReplicaState {
             b"capa" if value == b"region-prefixes-2" => {
                 self.capabilities.new_region_prefixes = true
             }
-            b"capa" if value == b"module-types" => self.capabilities.module_types = true,
             b"capa" if value == b"never-promoted" => self.capabilities.is_never_promoted = true,
             b"capa" => {}
             b"version" => {

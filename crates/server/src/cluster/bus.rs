@@ -2,6 +2,7 @@
 //! wants done, in its order. It judges nothing itself.
 
 mod saving;
+mod screening;
 mod starting;
 
 use std::collections::{HashMap, HashSet};
@@ -14,6 +15,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use larder_base::time::Millis;
+use larder_cluster::bus::Screen;
 use larder_cluster::membership::{
     Action, Command, Core, Event, Frame, Lane, LinkId, LogLevel, SendQueue,
 };
@@ -24,6 +26,7 @@ use larder_net::{
 use larder_protocol::reply::Reply;
 use parking_lot::Mutex;
 
+use self::screening::Screening;
 use super::conf_file::ConfFile;
 use super::disk::{hold_pops, release_replies};
 use super::host::ClusterHost;
@@ -65,6 +68,7 @@ pub struct Bus {
     tokens: HashMap<LinkId, u64>,
     next_token: u64,
     resolver: Resolver,
+    screening: Screening,
     saver: JoinHandle<ConfFile>,
     /// The bus waits for nodes.conf, and only answers pings.
     is_saving: bool,
@@ -148,6 +152,7 @@ impl Bus {
     }
 
     fn serve_links(&mut self, happened: &mut Vec<larder_net::Event>) {
+        self.take_releases();
         for event in happened.drain(..) {
             let token = event.token.0;
             if token < LISTENERS_MAX {
@@ -190,6 +195,9 @@ impl Bus {
             self.flush(token);
         }
         let Some(link) = self.links.get_mut(&token) else { return };
+        if !link.may_send(&frame) {
+            return;
+        }
         if link.queue.push(frame).is_err() {
             self.close(id);
             self.events.push(Event::Overflowed(id));
@@ -496,8 +504,19 @@ impl Bus {
         }
         let queue = SendQueue::new(self.queue_max);
         let (shakes, since) = (stream.is_handshaking(), Instant::now());
-        self.links
-            .insert(token, Link { id, stream, queue, begun, shakes, since, watches, attempt });
+        let link = Link {
+            id,
+            stream,
+            queue,
+            begun,
+            shakes,
+            since,
+            watches,
+            attempt,
+            screen: Screen::default(),
+            has_greeted: false,
+        };
+        self.links.insert(token, link);
         self.tokens.insert(id, token);
         self.server.cluster().links.store(self.links.len(), Ordering::Relaxed);
     }
@@ -559,8 +578,7 @@ impl Bus {
             match link.stream.read(&mut self.buffer) {
                 ReadOutcome::Bytes(count) => {
                     let bytes = self.buffer.get(..count).unwrap_or(&[]).to_vec();
-                    let link = link.id;
-                    self.tell(Event::Received { link, bytes });
+                    self.screen(token, bytes);
                 }
                 ReadOutcome::WouldBlock => return,
                 ReadOutcome::Closed => {

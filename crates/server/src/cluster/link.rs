@@ -1,5 +1,6 @@
 //! One connection of the cluster bus.
 
+use larder_cluster::bus::Screen;
 use larder_cluster::membership::{LinkId, SendQueue};
 use larder_net::{Interest, Stream};
 
@@ -21,6 +22,10 @@ pub(super) struct Link {
     pub(super) watches: Interest,
     /// The peer's other addresses, while the link is still connecting.
     pub(super) attempt: Option<Attempt>,
+    /// The check of the peer's release.
+    pub(super) screen: Screen,
+    /// This node has opened it, and has sent a message before any came.
+    pub(super) has_greeted: bool,
 }
 
 /// What a connection takes without anything to send.

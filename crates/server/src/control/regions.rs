@@ -92,7 +92,7 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         }
         _ if server.node.engine.regions.settings.epoch == 0 => call.reply().null(),
         _ => {
-            // The rules are not the operator's to set, and the tools of 0.1 cannot read them.
+            // The rules are not the operator's to set.
             let settings = Settings {
                 rules: larder_regions::Rules::First,
                 ..server.node.engine.regions.settings.clone()

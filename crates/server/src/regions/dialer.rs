@@ -1,6 +1,7 @@
 //! The thread `region-dial`, one for each other region. It finds the primaries whose slots overlap this server's, and starts
 //! a link to each. On a replica it only keeps the list of that region's servers fresh, for the time after a failover.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::ToSocketAddrs;
@@ -9,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use larder_base::release;
 use larder_base::sort::CompactSort;
 use larder_cluster::layout::Address;
 use larder_net::Stream;
@@ -21,9 +23,10 @@ use larder_remote::Connection;
 use super::host::{Peer, RegionHost};
 use super::outgoing::{self, Session};
 use super::wire::{HANDSHAKE, Wire, lost};
-use super::{rules, time};
+use super::{access, rules, time};
 use crate::system::clock::{Instant, uptime_ms};
-use crate::system::{dialing, threads};
+use crate::system::log::warning;
+use crate::system::{dialing, peer_release, threads};
 
 const TICK: Duration = Duration::from_millis(50);
 /// The longest pause between two attempts.
@@ -46,6 +49,10 @@ struct Dialer<'s> {
     links: BTreeMap<u64, Link>,
     /// The sessions of links that have ended and can resume.
     parked: BTreeMap<u64, Session>,
+    /// The other region has refused INFO. Each further attempt would add to its ACL LOG.
+    hides_release: bool,
+    /// The log has named a server of the other region as too old.
+    has_logged_rejection: Cell<bool>,
 }
 
 struct Link {
@@ -56,7 +63,14 @@ struct Link {
 
 /// Runs until the region is dropped or the server shuts down.
 pub fn run(server: &Arc<dyn RegionHost>, peer: &Arc<Peer>) {
-    let mut dialer = Dialer { server, peer, links: BTreeMap::new(), parked: BTreeMap::new() };
+    let mut dialer = Dialer {
+        server,
+        peer,
+        links: BTreeMap::new(),
+        parked: BTreeMap::new(),
+        hides_release: false,
+        has_logged_rejection: Cell::new(false),
+    };
     let (mut dialed, mut pause) = (None::<Instant>, TICK);
     let (begun, mut next_survey) = (Instant::now(), Instant::now());
     while !server.node().is_stopping() && !peer.is_dropped.load(Ordering::Acquire) {
@@ -211,33 +225,21 @@ impl Dialer<'_> {
 
     /// Adds TLS to a new connection, if links use it.
     fn secure(&self, connection: Connection) -> Result<Connection, LinkError> {
-        if !self.server.node().config().tls_regions {
-            return Ok(connection);
-        }
-        let tls = self.server.node().certificates.current();
-        let tls =
-            tls.ok_or_else(|| LinkError::new("'tls-regions' needs certificates"))?.for_regions();
-        // The nodes of a cluster often share a certificate for the region's name, and announce IP addresses.
-        let configured = self.peer.member.addresses.iter().filter_map(|text| parse(text).ok());
-        let tls = configured.clone().fold(tls, |tls, address| tls.for_host(&address.host));
-        let connection = connection.encrypt(Some(&tls)).map_err(failed)?;
-        let host = &connection.address().host;
-        let mut names = configured.map(|address| address.host).chain([host.clone()]);
-        match names.any(|name| connection.stream().certificate_is_for(&name)) {
-            true => Ok(connection),
-            false => Err(LinkError(format!("its certificate does not list the name {host}"))),
-        }
+        let node = self.server.node();
+        access::secure(
+            &node.config(),
+            node.certificates.current().as_ref(),
+            &self.peer.member,
+            connection,
+        )
     }
 
     /// Logs in, and returns the announcement of the server if it makes one.
     fn log_in(&self, connection: &mut Connection) -> Result<Option<Announcement>, LinkError> {
         let config = self.server.node().config();
-        let (user, password) = match config.region_auth.reveal() {
-            "" => (&config.primaryuser, config.primaryauth.reveal()),
-            password => (&config.region_user, password),
-        };
+        let (user, password) = access::login(&config);
         if !password.is_empty() {
-            let login = ["AUTH", user.as_deref().unwrap_or("default"), password];
+            let login = ["AUTH", user, password];
             // A server without a password refuses AUTH and takes the link all the same.
             let refusal = ask(connection, &login)?.filter(|text| text.starts_with("WRONGPASS"));
             if let Some(text) = refusal {
@@ -247,24 +249,40 @@ impl Dialer<'_> {
             }
         }
         let answer = call(connection, &["REGION", "LINK", Announcement::QUESTION])?;
+        // Larder 0.1 takes the question for a version of the link protocol.
+        if matches!(&answer, Value::Error(text) if text.starts_with(b"ERR this server speaks version"))
+        {
+            return Err(self.reject(connection));
+        }
         let text = answer.as_bytes().filter(|_| !answer.is_error()).map(String::from_utf8_lossy);
         Ok(text.and_then(|text| text.parse().ok()))
     }
 
     /// Logs in, adopts newer rules of the other region, and turns the connection into a link.
-    fn open(&self, mut connection: Connection) -> Result<Stream, LinkError> {
-        let (server, answer) = (&**self.server, self.log_in(&mut connection)?);
+    fn open(&mut self, mut connection: Connection) -> Result<Stream, LinkError> {
+        let server = &**self.server;
+        let answer = self.log_in(&mut connection)?;
         if let Some(answer) =
             answer.as_ref().filter(|it| rules::is_from(server.engine(), self.peer, it))
         {
             rules::start(server, answer.in_force)?;
         }
+        // The releases 0.2 to 0.5 make the same announcement.
+        let is_unclear =
+            answer.as_ref().is_some_and(|it| it.ready_for.max(it.in_force) == Rules::Second);
+        if is_unclear && !self.hides_release {
+            match peer_release::reported(&mut connection) {
+                Some(release) if release.is_too_old() => return Err(self.reject(&connection)),
+                found => self.hides_release = found.is_none(),
+            }
+        }
         let Some(text) = ask(&mut connection, &["REGION", "LINK", PROTOCOL])? else {
+            let answer =
+                answer.ok_or_else(|| LinkError::new("it has not announced its merge rules"))?;
             let in_force = server.engine().regions.settings.rules;
             // A server that is ready for nothing may be a replica, which does not say what it knows.
-            let is_old = answer.map_or(in_force > Rules::First, |it| {
-                it.ready_for > Rules::First && it.ready_for.max(it.in_force) < in_force
-            });
+            let is_old =
+                answer.ready_for > Rules::First && answer.ready_for.max(answer.in_force) < in_force;
             return if is_old {
                 Err(LinkError(format!("it {}", rules::lacking(in_force))))
             } else {
@@ -279,6 +297,16 @@ impl Dialer<'_> {
             }
             _ => text,
         }))
+    }
+
+    /// The error for a server that is outside the window of rolling upgrades.
+    fn reject(&self, connection: &Connection) -> LinkError {
+        if !self.has_logged_rejection.replace(true) {
+            let name = &self.peer.member.name;
+            let subject = format!("The region {name} at {} is rejected. It", connection.address());
+            warning(&release::refusal(&subject));
+        }
+        LinkError(release::refusal("it"))
     }
 
     fn greet(&self, stream: &Stream, incarnation: u64) -> Result<Welcome, LinkError> {

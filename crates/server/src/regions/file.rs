@@ -1,7 +1,7 @@
 //! regions.conf: the settings of this region and the servers that other regions have named. The settings are in the data too,
 //! but only this file says that the server is the region and not a copy of it.
 //!
-//! A `seen` line for the own region holds the port at which this server was confirmed. Version 0.1 ignores that line.
+//! A `seen` line for the own region holds the port at which this server was confirmed.
 
 use std::fs::{self};
 use std::io;

@@ -93,7 +93,7 @@ fn receive(
     // The dialer discards what it reads behind the `Welcome`, so keep-alives begin when the sender has spoken again.
     wire.wait(SILENCE);
     let mut was_linked = false;
-    let result = wire.keeping_alive(&[], |wire| {
+    let result = wire.keeping_alive(|wire| {
         let mut out = Vec::new();
         // A lost connection is the sender's to report.
         while let Ok(frame) = wire.expect(SILENCE) {

@@ -7,13 +7,14 @@
 //! - `evictions`: reports of reads, and dropping the tombstones of evictions;
 //! - [`invalidations`]: invalidations by tag or pattern, and flushes;
 //! - `time`: steps of the wall clock;
-//! - `dialer`, `outgoing`, [`incoming`], `wire`: finding the servers of other regions, and both ends of a link;
+//! - `access`, `dialer`, `outgoing`, [`incoming`], `wire`: finding the servers of other regions, and both ends of a link;
 //! - `file`: regions.conf;
 //! - [`claim`]: whether this server is the region that its files name;
 //! - [`rules`]: the switch to newer merge rules;
 //! - [`setup`]: changes of the settings;
 //! - [`status`]: the figures for INFO.
 
+mod access;
 pub mod claim;
 mod dialer;
 mod evictions;
@@ -30,6 +31,7 @@ mod time;
 mod timekeeper;
 mod wire;
 
+pub use self::access::is_too_old;
 pub use self::claim::begin;
 pub use self::file::save;
 pub use self::setup::tick;

@@ -187,12 +187,10 @@ impl Step {
 impl Link {
     /// Sends until the connection ends, and returns the session.
     pub fn run(self, stream: &Stream, mut session: Session, mut start: Vec<u8>) -> Session {
-        let (mut wire, mut ping) = (Wire::new(stream, &[]), Vec::new());
-        // A receiver of version 0.1 sends no keep-alives, but it answers this one.
-        Message::Ping(0).encode(&mut ping);
+        let mut wire = Wire::new(stream, &[]);
         let sent = wire
             .send(&mut start)
-            .and_then(|()| wire.keeping_alive(&ping, |wire| self.send(wire, &mut session)));
+            .and_then(|()| wire.keeping_alive(|wire| self.send(wire, &mut session)));
         if let (Err(error), false) = (sent, self.must_stop()) {
             self.peer.note_failure(format!("{}: {error}", self.address));
         }

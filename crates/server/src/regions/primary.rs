@@ -39,7 +39,7 @@ pub struct Primary<'s> {
     situation: Situation,
     /// A key whose state could not be read. Nothing that was concluded since may be sent.
     damaged: Option<LinkError>,
-    /// Whether a state that was read is that of a JSON document, which Larder 0.1 cannot decode.
+    /// Whether a state that was read is that of a JSON document, which the first merge rules lack.
     pub has_read_document: bool,
     rng: Rng,
     effects: Vec<u8>,

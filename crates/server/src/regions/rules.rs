@@ -214,8 +214,7 @@ pub(super) fn lacking_prefixes() -> String {
 
 fn lacks(state: &ReplicaState, rules: Rules) -> bool {
     let knows = match rules {
-        Rules::First => true,
-        Rules::Second => state.capabilities.second_region_rules,
+        Rules::First | Rules::Second => true,
         Rules::Third => state.capabilities.third_region_rules,
     };
     !knows && !state.snapshot_only

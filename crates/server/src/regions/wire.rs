@@ -63,9 +63,9 @@ impl Output {
         Ok(count)
     }
 
-    fn keep_alive(&mut self, stream: &Stream, messages: &[u8]) {
+    fn keep_alive(&mut self, stream: &Stream) {
         if self.bytes.is_empty() && self.moved.elapsed() >= KEEP_ALIVE {
-            put_frame(&mut self.bytes, messages);
+            put_frame(&mut self.bytes, &[]);
         }
         if !self.bytes.is_empty() && self.failure.is_none() {
             self.failure = self.write(stream).err();
@@ -84,10 +84,9 @@ impl<'c> Wire<'c> {
         Wire { stream, frames, input, output, heard, sent: 0, received: 0 }
     }
 
-    /// Runs `work`, and meanwhile sends a frame with these encoded messages whenever nothing else is sent.
+    /// Runs `work`, and meanwhile sends an empty frame whenever nothing else is sent.
     pub fn keeping_alive<R>(
         &mut self,
-        messages: &[u8],
         work: impl FnOnce(&mut Self) -> Result<R, LinkError>,
     ) -> Result<R, LinkError> {
         let (stream, output) = (self.stream, Arc::clone(&self.output));
@@ -96,7 +95,7 @@ impl<'c> Wire<'c> {
             let thread = std::thread::Builder::new().name("region-alive".to_owned());
             let begun = thread.spawn_scoped(scope, move || {
                 while ended.recv_timeout(KEEP_ALIVE) == Err(RecvTimeoutError::Timeout) {
-                    output.lock().keep_alive(stream, messages);
+                    output.lock().keep_alive(stream);
                 }
             });
             begun.map_err(|error| LinkError(format!("no thread: {error}")))?;

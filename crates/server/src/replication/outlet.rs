@@ -172,19 +172,14 @@ impl Flow {
 /// Warns once before JSON documents, Bloom filters or search indexes go to a replica that may be unable to read them.
 #[derive(Clone, Copy, Default)]
 pub struct ModuleTypeWarning {
-    /// What is known about the replica. `None` if the warning is not needed, or has been logged.
-    doubt: Option<&'static str>,
+    /// The warning is needed, and has not been logged.
+    is_pending: bool,
 }
 
 impl ModuleTypeWarning {
     /// The warning for this replica. Redis and Valkey do not tell their primary which modules they have.
     pub fn of(replica: &ReplicaState) -> ModuleTypeWarning {
-        let doubt = match replica.is_larder {
-            _ if replica.capabilities.module_types || replica.snapshot_only => None,
-            true => Some("It runs Larder 0.1, which cannot read them: upgrade it"),
-            false => Some("Unless it has a module that reads them, it cannot stay in sync"),
-        };
-        ModuleTypeWarning { doubt }
+        ModuleTypeWarning { is_pending: !replica.is_larder && !replica.snapshot_only }
     }
 
     /// Logs the warning if it is pending and this node has had such a value.
@@ -193,9 +188,13 @@ impl ModuleTypeWarning {
             let indexes = search::stored::has_had_any().then_some("search indexes");
             modules::used().map(|it| it.plural).chain(indexes)
         };
-        if let Some(doubt) = self.doubt.take_if(|_| used().next().is_some()) {
+        if self.is_pending && used().next().is_some() {
+            self.is_pending = false;
             let types = used().collect::<Vec<_>>().join(" and ");
-            warning(&format!("Replica {} may be sent {types}. {doubt}", stream.peer()));
+            warning(&format!(
+                "Replica {} may be sent {types}. Unless it has a module that reads them, it cannot stay in sync",
+                stream.peer()
+            ));
         }
     }
 }

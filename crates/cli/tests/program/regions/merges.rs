@@ -3,9 +3,9 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use larder_testing::{Client, free_port, until};
+use larder_testing::{free_port, until};
 
-use super::{Site, cluster, create, geo, pair, set_cut, settle};
+use super::{Site, create, geo, pair, set_cut, settle};
 use crate::harness::memcached::Memcached;
 
 const PREFIX: &str = "--shared s:";
@@ -276,38 +276,22 @@ fn every_write_that_removes_a_key_invalidates_it() {
     replica.until("DEBUG DIGEST", &a.ask_any("DEBUG DIGEST").text());
 }
 
-/// Connects as a replica of Larder 0.1 does, and returns the connection and the answer to PSYNC.
-fn old_replica(primary: &Site) -> (Client, String) {
-    let mut link = primary.server.connect();
-    link.ask("REPLCONF listening-port 1 capa eof capa psync2 larder 1");
-    let answer = link.ask_any("PSYNC ? -1").text();
-    (link, answer)
-}
-
 #[test]
-#[ignore = "needs several servers"]
-fn new_rules_wait_for_an_old_replica_and_then_refuse_it() {
-    let (a, b) = (cluster(2, Duration::ZERO, &[]), Site::start(&[]));
-    let (link, _) = old_replica(&a[1]);
-    create(PREFIX, &[&a[0], &b]);
-    until("the status names the node", || {
-        let (_, status) = geo(&format!("status {}", b.address()));
-        status.contains("Merge rules: 1 in r0, 1 in r1")
-            && status.contains("upgrade it to Larder 0.2.0")
-    });
-    assert_eq!([&a[0], &a[1], &b].map(|site| site.field("region_rules")), ["1"; 3]);
-    // Larder 0.1 cannot read a document.
-    b.ask("JSON.SET local $ 1");
+fn the_first_rules_share_no_document() {
+    // The other region never answers, so the rules stay.
+    let site = Site::start(&[]);
+    let absent = free_port();
+    let settings = format!(
+        "larder-regions 1\ngroup 1\nepoch 1\nself a\nregion a 1 1 {}\nregion b 2 1 127.0.0.1:{absent}\nshared s:*",
+        site.address()
+    );
+    site.ask(format!("REGION CONFIGURE {settings:?}"));
+    site.ask("JSON.SET local $ 1");
     let restore =
         "EVAL \"return redis.call('RESTORE', 's:k', 0, redis.call('DUMP', 'local'))\" 2 local s:k";
     for line in ["JSON.SET s:k $ 1", "JSON.MSET s:k $ 1", "COPY local s:k", restore] {
-        assert!(b.ask_error(line).contains("JSON documents cannot be shared until"), "{line}");
+        assert!(site.ask_error(line).contains("JSON documents cannot be shared until"), "{line}");
     }
-    drop(link);
-    [&a[0], &a[1], &b].into_iter().for_each(|site| until_rules(site, "3"));
-    assert_eq!(b.ask("RENAME local s:k"), "OK");
-    assert!(old_replica(&b).1.contains("lacks merge rules 3"));
-    assert!(geo(&format!("status {}", b.address())).1.contains("Merge rules: 3 in r0, 3 in r1"));
 }
 
 #[test]
@@ -344,4 +328,8 @@ fn a_replica_of_version_0_5_holds_the_group_at_the_second_rules() {
     drop(link);
     until_rules(&a, "3");
     assert_eq!(a.ask("CACHE.INVALIDATE TAGS menu"), 0);
+    until_rules(&b, "3");
+    let mut link = b.server.connect();
+    link.ask("REPLCONF capa eof capa psync2 larder 1 capa region-rules-2");
+    assert!(link.ask_error("PSYNC ? -1").contains("lacks merge rules 3"));
 }

@@ -14,6 +14,7 @@ use larder_config::Config;
 use larder_engine::restrictions::Restriction;
 use larder_net::{Interest, Listener, Mailbox, Reactor, Token};
 
+use super::screening::Screening;
 use super::{Bus, LISTENERS_MAX};
 use crate::cluster::conf_file::ConfFile;
 use crate::cluster::host::ClusterHost;
@@ -134,6 +135,7 @@ impl Bus {
             server: Arc::clone(server),
             is_voter: false,
             resolver: Resolver::new(reactor.waker()),
+            screening: Screening::new(reactor.waker()),
             reactor,
             listeners,
             links: HashMap::new(),
