@@ -207,12 +207,6 @@ impl Pipeline {
         self.steps.iter().map(Step::cost).sum()
     }
 
-    /// Whether release 0.2 may compute another part from the same rows. Its expressions differ, and so does its choice among equals.
-    pub fn is_revised(&self) -> bool {
-        let (local, grouping, _) = self.split();
-        !local.is_empty() || self.depends_on_order() || grouping.is_some_and(Grouping::keeps_values)
-    }
-
     /// Runs a node's own steps. Returns the row unless it was filtered out or folded into `groups`. `place` orders it among the rows.
     pub fn begin(
         &self,

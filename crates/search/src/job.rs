@@ -262,7 +262,6 @@ impl Job {
     pub fn finish(self) -> Partial {
         let Some(round) = self.round else { unreachable!("the job is done") };
         let Round { mut result, best, dropped, .. } = *round;
-        result.is_revised = self.request.is_revised();
         result.rows.extend(best.into_values());
         if self.mode == Mode::Ranked {
             result.total -= dropped;

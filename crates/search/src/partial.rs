@@ -6,9 +6,8 @@ use crate::fields::{Fields, size_of_fields};
 use crate::value::Value;
 use crate::wire::{Reader, Writer};
 
-/// Precedes the result of a query that release 0.2 answers differently. That release refuses such a result, and its own lack the
-/// mark, so a cluster that is being upgraded never merges the two.
-const REVISED: u8 = 2;
+/// Precedes a result whose reducers have their full state. Releases before 0.7 omit both where a query does not need them.
+const FULL: u8 = 2;
 
 /// One node's part of an answer.
 #[derive(Debug, Default)]
@@ -17,8 +16,6 @@ pub struct Partial {
     pub(crate) total: u64,
     pub(crate) rows: Vec<Row>,
     pub(crate) groups: Groups,
-    /// Whether it has the mark [`REVISED`].
-    pub(crate) is_revised: bool,
 }
 
 /// One document of a result, or one tag of FT.TAGVALS.
@@ -48,9 +45,7 @@ impl Partial {
     /// The form for another node.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new();
-        if self.is_revised {
-            out.0.insert(0, REVISED);
-        }
+        out.0.insert(0, FULL);
         out.number(self.total);
         out.list(&self.rows, |out, row| {
             out.bytes(&row.key);
@@ -62,7 +57,7 @@ impl Partial {
                 value.encode(out);
             });
         });
-        self.groups.encode(&mut out, self.is_revised);
+        self.groups.encode(&mut out);
         out.0
     }
 
@@ -80,14 +75,13 @@ impl Partial {
                 fields: input.list(|input| Some((input.bytes()?.into(), Value::decode(input)?)))?,
             })
         };
-        let marked = bytes.strip_prefix(&[REVISED]);
-        let is_revised = marked.is_some();
+        let marked = bytes.strip_prefix(&[FULL]);
+        let is_full = marked.is_some();
         Reader::whole(marked.unwrap_or(bytes), "A shard's part of the result", |input| {
             Some(Partial {
                 total: input.number()?,
                 rows: input.list(row)?,
-                groups: Groups::decode(input, is_revised)?,
-                is_revised,
+                groups: Groups::decode(input, is_full)?,
             })
         })
     }

@@ -23,8 +23,6 @@ pub(crate) struct Query {
     pub knn: Option<Knn>,
     /// What each [`Node::Within`] refers to.
     pub ranges: Vec<Range>,
-    /// Release 0.2 may give the query string another meaning.
-    pub is_revised: bool,
 }
 
 /// A condition on a document. A clone shares its children.

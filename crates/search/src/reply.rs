@@ -20,11 +20,11 @@ impl Request {
     /// Writes the answer that these parts make. A lone server has one part.
     ///
     /// # Errors
-    /// A part belongs to another query or release, or the pipeline's rows grow too large. Nothing is written then.
+    /// A part belongs to another query, or the pipeline's rows grow too large. Nothing is written then.
     pub fn reply(&self, parts: Vec<Partial>, reply: &mut Reply<'_>) -> Result<(), Error> {
         match &self.output {
             Output::Page(page) => {
-                let Merged { total, rows, .. } = self.merge(parts, false)?;
+                let Merged { total, rows, .. } = self.merge(parts, false);
                 self.write_page(page, total, rows, reply);
             }
             Output::Pipeline(pipeline) => {
@@ -32,7 +32,7 @@ impl Request {
                 write_rows(total, &rows, reply);
             }
             Output::Tags(_) => {
-                let Merged { rows, .. } = self.merge(parts, true)?;
+                let Merged { rows, .. } = self.merge(parts, true);
                 reply.set(rows.len());
                 rows.iter().for_each(|row| reply.bulk(&row.key));
             }
@@ -40,12 +40,7 @@ impl Request {
         Ok(())
     }
 
-    fn merge(&self, parts: Vec<Partial>, sorts_by_key: bool) -> Result<Merged, Error> {
-        if self.is_revised() && parts.iter().any(|part| !part.is_revised) {
-            return Err(Error::new(
-                "MIXED A primary runs Larder 0.2, which may answer this query wrongly. Finish the upgrade of the cluster",
-            ));
-        }
+    fn merge(&self, parts: Vec<Partial>, sorts_by_key: bool) -> Merged {
         let (mut total, mut rows, mut groups) = (0u64, Vec::new(), Vec::new());
         let has_several = parts.len() > 1;
         for part in parts {
@@ -65,7 +60,7 @@ impl Request {
             rows.truncate(knn.count);
             total = rows.len() as u64;
         }
-        Ok(Merged { total, rows, groups })
+        Merged { total, rows, groups }
     }
 
     fn write_page(&self, page: &Page, total: u64, mut rows: Vec<Row>, reply: &mut Reply<'_>) {
@@ -109,7 +104,7 @@ impl Request {
         pipeline: &Pipeline,
         parts: Vec<Partial>,
     ) -> Result<(usize, Vec<Fields>), Error> {
-        let Merged { total, rows, mut groups } = self.merge(parts, pipeline.depends_on_order())?;
+        let Merged { total, rows, mut groups } = self.merge(parts, pipeline.depends_on_order());
         let pruned = usize::try_from(total).unwrap_or(usize::MAX).saturating_sub(rows.len());
         let rows: Vec<Fields> = rows.into_iter().map(|row| row.fields).collect();
         let rows = if self.query.knn.is_some() {

@@ -216,33 +216,6 @@ impl Request {
             _ => None,
         }
     }
-
-    /// Whether a node of release 0.2 may find other keys or compute other rows.
-    pub(crate) fn is_revised(&self) -> bool {
-        let is_json = self.schema.key_type == KeyType::Json;
-        let text_field =
-            |at: usize| self.schema.fields.get(at).filter(|it| it.kind != FieldKind::Numeric);
-        let has_other_value = |load: &Load| match load.source {
-            Source::Index(at) => is_json || text_field(at).is_some_and(|it| !it.sorts_verbatim()),
-            Source::Document { .. } => is_json,
-            Source::Distance(_) | Source::Key | Source::Score => false,
-        };
-        self.query.is_revised
-            || match &self.output {
-                Output::Page(_) => {
-                    self.matches == Matches::All
-                        || is_json
-                            && self
-                                .sort_field()
-                                .and_then(text_field)
-                                .is_some_and(|it| it.is_sortable)
-                }
-                Output::Pipeline(pipeline) => {
-                    pipeline.is_revised() || self.loads.iter().any(has_other_value)
-                }
-                Output::Tags(_) => true,
-            }
-    }
 }
 
 impl Load {

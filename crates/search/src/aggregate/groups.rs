@@ -51,11 +51,6 @@ impl Grouping {
         self.keys.iter().chain(self.reducers.iter().map(|it| &it.name)).map(Vec::as_slice)
     }
 
-    /// Whether the state of a reducer has more than release 0.2 encodes.
-    pub fn keeps_values(&self) -> bool {
-        self.reducers.iter().any(Reducer::keeps_values)
-    }
-
     fn key(&self, row: &Fields, bytes_max: usize) -> Result<Vec<Value>, Error> {
         let values = self.keys.iter().map(|name| get(row, name).unwrap_or(&Value::Null));
         check_size(values.clone().map(Value::size).sum(), bytes_max)?;
@@ -165,15 +160,15 @@ impl Grouping {
 }
 
 impl Groups {
-    pub fn encode(&self, out: &mut Writer, is_revised: bool) {
+    pub fn encode(&self, out: &mut Writer) {
         out.list(&self.states, |out, (key, states)| {
             out.list(key, |out, value| value.encode(out));
-            out.list(states, |out, state| state.encode(out, is_revised));
+            out.list(states, |out, state| state.encode(out));
         });
     }
 
-    pub fn decode(input: &mut Reader<'_>, is_revised: bool) -> Option<Groups> {
-        let state = |input: &mut Reader<'_>| State::decode(input, is_revised);
+    pub fn decode(input: &mut Reader<'_>, is_full: bool) -> Option<Groups> {
+        let state = |input: &mut Reader<'_>| State::decode(input, is_full);
         let states = input.list(|input| Some((input.list(Value::decode)?, input.list(state)?)))?;
         Some(Groups { states: states.into_iter().collect(), bytes: 0 })
     }

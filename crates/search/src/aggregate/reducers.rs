@@ -100,10 +100,6 @@ impl Reducer {
         self.input.iter().chain(by)
     }
 
-    pub fn keeps_values(&self) -> bool {
-        matches!(self.function, Function::Quantile(_) | Function::First { .. })
-    }
-
     /// Adds a row to a state, and the memory that this takes to `bytes`.
     pub fn fold(&self, state: &mut State, row: &Fields, place: &[u8], bytes: &mut usize) {
         let value = self.input.as_ref().map_or(Some(&Value::Number(0.0)), |name| get(row, name));
@@ -212,27 +208,25 @@ impl State {
         })
     }
 
-    pub fn encode(&self, out: &mut Writer, is_revised: bool) {
+    pub fn encode(&self, out: &mut Writer) {
         out.number(self.moments.count);
         out.float(self.moments.number);
         out.float(self.moments.squares);
         out.list(&self.distinct, |out, value| value.encode(out));
-        if is_revised {
-            out.list(&self.numbers, |out, number| out.float(*number));
-            out.list(&self.first, |out, first| {
-                first.by.encode(out);
-                out.bytes(&first.place);
-                first.value.encode(out);
-            });
-        }
+        out.list(&self.numbers, |out, number| out.float(*number));
+        out.list(&self.first, |out, first| {
+            first.by.encode(out);
+            out.bytes(&first.place);
+            first.value.encode(out);
+        });
     }
 
-    pub fn decode(input: &mut Reader<'_>, is_revised: bool) -> Option<State> {
+    pub fn decode(input: &mut Reader<'_>, is_full: bool) -> Option<State> {
         let moments =
             Moments { count: input.number()?, number: input.float()?, squares: input.float()? };
         let distinct = input.list(Value::decode)?.into_iter().collect();
         let mut state = State { moments, distinct, ..State::default() };
-        if is_revised {
+        if is_full {
             state.numbers = input.list(Reader::float)?;
             let first = |input: &mut Reader<'_>| {
                 Some(First {

@@ -53,7 +53,7 @@ impl<'a> Parser<'a> {
         if !self.input.eat("[") {
             let mut fields = self.searchable(&named, "TEXT")?;
             let allowed = if self.is_old() { outer } else { &self.context.text_fields };
-            self.is_revised |= fields.extract_if(.., |field| !allowed.contains(field)).count() > 0;
+            fields.retain(|field| allowed.contains(field));
             if !self.is_old() && self.input.eat("''") {
                 return self.phrase(&fields, b"");
             }
@@ -146,7 +146,6 @@ impl<'a> Parser<'a> {
                 Some(self.wildcard(&text)?)
             } else {
                 let is_suffix = self.input.eat("*");
-                self.is_revised |= is_suffix && matches!(self.input.peek(), Some(b'"' | b'\''));
                 Pattern::of_affix(normal(&self.tag()?), is_suffix, self.input.eat_here("*"))
             };
             if pattern == Some(Pattern::Exact(Vec::new())) {

@@ -35,20 +35,13 @@ pub(crate) fn parse(text: &[u8], context: &Context<'_>) -> Result<Query, Error> 
         return Err(Error::new(format!("ERR A query is limited to {QUERY_BYTES_MAX} bytes")));
     }
     let input = Scanner::new(text, context.params);
-    let mut parser = Parser {
-        input,
-        context,
-        ranges: Vec::new(),
-        depth: 0,
-        nodes: 0,
-        is_revised: false,
-        fields_named: 0,
-    };
+    let mut parser =
+        Parser { input, context, ranges: Vec::new(), depth: 0, nodes: 0, fields_named: 0 };
     let filter = parser.expression(&context.text_fields)?.unwrap_or_else(Node::nothing);
     let knn = if parser.input.eat("=>") { Some(parser.knn()?) } else { None };
     parser.input.skip();
     match parser.input.peek() {
-        None => Ok(Query { filter, knn, ranges: parser.ranges, is_revised: parser.is_revised }),
+        None => Ok(Query { filter, knn, ranges: parser.ranges }),
         Some(_) => Err(parser.input.error()),
     }
 }
@@ -57,7 +50,6 @@ pub(super) struct Parser<'a> {
     pub input: Scanner<'a>,
     pub context: &'a Context<'a>,
     pub ranges: Vec<Range>,
-    pub is_revised: bool,
     /// Counts the `@field` so far.
     pub fields_named: usize,
     depth: usize,
@@ -152,7 +144,6 @@ impl Parser<'_> {
             let clause = self.clause(fields, false)?;
             // Redis reads `a|b|c @f:{x}` as `(a|b|c) @f:{x}`, and applications rely on that filter.
             if bars >= 2 && !follows_bar && had_only_words && self.fields_named > named_before {
-                self.is_revised = true;
                 alternatives.extend(join(std::mem::take(&mut all), Node::And));
                 all.extend(join(std::mem::take(&mut alternatives), Node::Or));
             }
@@ -184,7 +175,6 @@ impl Parser<'_> {
     fn union(&mut self, fields: &[usize]) -> Parsed {
         let mut alternatives = Vec::from_iter(self.clause(fields, false)?);
         while self.ahead() == Ahead::End && self.input.eat("|") {
-            self.is_revised = true;
             alternatives.extend(self.clause(fields, false)?);
         }
         Ok(join(alternatives, Node::Or))
@@ -193,14 +183,11 @@ impl Parser<'_> {
     /// What follows the `@field:` of TEXT fields.
     pub fn words_of_field(&mut self, fields: &[usize], has_sign: bool) -> Parsed {
         if self.is_old() {
-            let node = self.union(fields);
-            self.is_revised |= self.ahead() != Ahead::End && self.input.peek() != Some(b'@');
-            return node;
+            return self.union(fields);
         }
         let mut all = Vec::from_iter(self.clause(fields, has_sign)?);
         // Redis keeps these in the field. It also keeps them under a `-`, but that would let excluded keys through.
         while !has_sign && matches!(self.ahead(), Ahead::Numeral | Ahead::Pattern) {
-            self.is_revised = true;
             all.extend(self.clause(fields, false)?);
         }
         Ok(join(all, Node::And))
@@ -247,7 +234,6 @@ impl Parser<'_> {
         self.input.at += 1;
         let node =
             if self.is_old() { self.sequence(fields, ends) } else { self.clause(fields, true) }?;
-        self.is_revised |= self.is_old() && self.ahead() != Ahead::End;
         Ok(node.map(|node| operator(Arc::new(node))))
     }
 

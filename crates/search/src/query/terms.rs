@@ -29,7 +29,6 @@ impl Parser<'_> {
             if !is_suffix && self.input.peek() != Some(b'*') {
                 return self.phrase(fields, text);
             }
-            self.is_revised = true;
             to_lower(&unescape(text))
         } else {
             match self.word()? {
@@ -40,10 +39,7 @@ impl Parser<'_> {
         };
         Ok(match Pattern::of_affix(word, is_suffix, self.input.eat_here("*")) {
             // A parameter is a value to look for, so its condition must not vanish.
-            Some(Pattern::Exact(word)) if self.drops(&word) => {
-                self.is_revised |= is_parameter;
-                is_parameter.then(Node::nothing)
-            }
+            Some(Pattern::Exact(word)) if self.drops(&word) => is_parameter.then(Node::nothing),
             Some(Pattern::Exact(word)) if self.context.stems => Some(term(Pattern::stemmed(word))),
             pattern => Some(pattern.map_or_else(Node::nothing, term)),
         })
@@ -54,9 +50,7 @@ impl Parser<'_> {
         if self.input.eat_here("$") {
             return Ok(Some(to_lower(self.input.parameter()?)));
         }
-        let is_numeral = self.input.numeral_len() > 0;
         let word = self.input.word_or_numeral();
-        self.is_revised |= is_numeral && !word.iter().all(u8::is_ascii_digit);
         Ok((!word.is_empty()).then(|| to_lower(&word)))
     }
 
@@ -66,7 +60,6 @@ impl Parser<'_> {
                 "ERR A wildcard is limited to {WILDCARD_BYTES_MAX} bytes from its first `*` on"
             )));
         }
-        self.is_revised |= text.contains(&b'?');
         Ok(Pattern::of_wildcard(text))
     }
 
@@ -105,7 +98,6 @@ impl Parser<'_> {
         }
         // The index has no stop words, so it cannot show that any key has such a phrase.
         if words.is_empty() || words.iter().any(|word| self.context.schema.is_stop_word(word)) {
-            self.is_revised = true;
             return Ok(Some(Node::nothing()));
         }
         let test = <[_; 1]>::try_from(words)
