@@ -95,7 +95,7 @@ pub struct RoutingNode {
     pub shard: Option<NodeId>,
     /// Whether it is a keeper.
     pub is_keeper: bool,
-    /// Its further ports; `None` until it has been heard, and for Redis, Valkey and Larder before 0.3.
+    /// Its further ports; `None` until it has been heard, and for Redis and Valkey.
     pub services: Option<ServicePorts>,
     /// It is a replica with a reader port, and neither lags nor syncs.
     pub serves_copy: bool,

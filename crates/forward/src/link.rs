@@ -134,8 +134,6 @@ pub struct Link {
     /// When the node last sent something, or was first expected to.
     active: Millis,
     subscriptions: Wanted,
-    /// The node has accepted the trunk with [`STANDS_BY`].
-    stands_by: bool,
     sequence: Sequencing,
     /// The number of flights that adapt the session.
     adapting: usize,
@@ -186,7 +184,6 @@ impl Link {
             refusal: None,
             active: now,
             subscriptions: Wanted::default(),
-            stands_by: false,
             sequence: Sequencing::default(),
             adapting: 0,
         }
@@ -271,16 +268,15 @@ impl Link {
         }
     }
 
-    /// The trunk of a stream is ready, and has learned whether its node can stand by.
-    pub fn attach(&mut self, stands_by: bool) {
-        self.stands_by = stands_by;
+    /// The trunk of a stream is ready.
+    pub fn attach(&mut self) {
         assert!(matches!(self.handshake.pop_front(), Some(Step::Trunk)), "a stream has one trunk");
         self.begin_if_ready();
     }
 
     fn begin_if_ready(&mut self) {
         if self.is_ready() {
-            let names = self.subscriptions.on(self.stands_by);
+            let names = self.subscriptions.on(self.is_stream);
             Subscriptions::default().change_to(names, self.output.end());
         }
     }
@@ -351,16 +347,16 @@ impl Link {
                 self.node
             )),
             Needs::Streams(purpose) if !self.is_stream => Err(format!(
-                "CROSSSLOT Node {} must run Larder 0.2 and accept CLIENT FORWARDING to {purpose}. Upgrade it, or give the keys \
+                "CROSSSLOT Node {} must run Larder and accept CLIENT FORWARDING to {purpose}. Replace it, or give the keys \
                  the same hash tag",
                 self.node
             )),
             Needs::Invalidation if !self.is_stream => Err(format!(
-                "MIXED Node {} is Redis, Valkey or Larder 0.1, which lack CACHE.INVALIDATE. Upgrade it, or move its slots away",
+                "MIXED Node {} is Redis or Valkey, which lack CACHE.INVALIDATE. Replace it, or move its slots away",
                 self.node
             )),
             Needs::Search if !self.is_stream => Err(format!(
-                "ERR Node {} is Redis, Valkey or Larder 0.1, so its slots cannot be searched. Upgrade it, or move its slots away",
+                "ERR Node {} is Redis or Valkey, so its slots cannot be searched. Replace it, or move its slots away",
                 self.node
             )),
             Needs::Nothing
@@ -425,7 +421,7 @@ impl Link {
     /// Changes the subscriptions of a RESP3 link, now or after its handshake. Returns whether they differed.
     pub fn subscribe(&mut self, wanted: Wanted) -> bool {
         let before = std::mem::replace(&mut self.subscriptions, wanted);
-        let (old, new) = (before.on(self.stands_by), self.subscriptions.on(self.stands_by));
+        let (old, new) = (before.on(self.is_stream), self.subscriptions.on(self.is_stream));
         if self.is_ready() {
             old.change_to(new, self.output.end());
         }
@@ -444,14 +440,9 @@ impl Link {
     /// Passes on a change of that set. `is_present`: its messages originate on this link's node now.
     pub fn change_subscription(&mut self, change: Change<'_>, is_present: bool) {
         let is_own = (is_present || !change.is_added) && self.subscriptions.present.apply(change);
-        if self.is_ready() && (is_own || self.stands_by) {
+        if self.is_ready() && (is_own || self.is_stream) {
             change.encode(self.output.end());
         }
-    }
-
-    /// Whether its node can [stand by](crate::subscriptions).
-    pub fn stands_by(&self) -> bool {
-        self.stands_by
     }
 
     /// Whether it is of use only if its node can stand by.
@@ -599,9 +590,11 @@ impl Link {
                 return Err(LinkError::Refused(self.lacks_forwarding("to track keys in RESP2")));
             }
             Step::Trunk => return Err(LinkError::Protocol),
+            Step::Streams if !is_error(reply) && text_of(reply) != STANDS_BY => {
+                return Err(LinkError::NoTrunk);
+            }
             _ if !is_error(reply) => {
                 self.forwards |= matches!(step, Step::Forwarding { .. });
-                self.stands_by |= matches!(step, Step::Streams) && text_of(reply) == STANDS_BY;
                 self.has_slot_cursors |= matches!(step, Step::Hello) && has_slot_cursors(reply);
                 return Ok(());
             }
@@ -611,7 +604,7 @@ impl Link {
                 return Err(LinkError::Loading(text_of(reply)));
             }
             Step::Streams => return Err(LinkError::NoTrunk),
-            // Redis, Valkey and older versions lack the command. The link then keeps its own user.
+            // Redis and Valkey lack the command. The link then keeps its own user.
             Step::Forwarding { .. } if reply.starts_with(b"-ERR ") => return Ok(()),
             Step::Forwarding { is_own_user: true } => return Ok(()),
             Step::Forwarding { .. } => {

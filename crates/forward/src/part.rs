@@ -77,7 +77,7 @@ pub enum Needs {
     Nothing,
     /// CLIENT FORWARDING, for this reason.
     Forwarding(&'static str),
-    /// A trunk and the internal commands of 0.2, to do this.
+    /// A trunk and the internal commands of Larder, to do this.
     Streams(&'static str),
     /// SCAN cursors that contain their slot.
     SlotCursors,

@@ -69,7 +69,7 @@ impl Sequence {
 /// The entry node's state of a stream.
 #[derive(Default)]
 pub(crate) struct Sequencing {
-    /// The owner knows the request. Larder 0.4 does not.
+    /// The owner has offered it, which it does a moment after the handshake of the trunk.
     pub is_offered: bool,
     pub is_wanted: bool,
     /// All requests under way are in sequence.

@@ -26,7 +26,7 @@ pub(crate) const STREAM_KEPT_BYTES: usize = 2 << 10;
 
 const HEADER_BYTES: usize = 13;
 
-/// The status with which a node accepts a trunk if it can [stand by](crate::subscriptions). Larder 0.2 answers `OK`.
+/// The status with which a node accepts a trunk. Its streams can [stand by](crate::subscriptions).
 pub const STANDS_BY: &str = "OK STANDBY";
 /// The owner sends this push before an error that is a request's result, and no refusal, whatever its text says.
 pub const FINAL: &[u8] = b">1\r\n+final\r\n";
@@ -94,11 +94,9 @@ impl Frame<'_> {
             Frame::Close => (4, 0),
             Frame::Unblock(how) => (5, usize::from(how == Unblock::Error)),
             Frame::Ping => (6, 0),
-            // Owners before 0.4 take these two for pings.
             Frame::AnswersPings => (6, 1),
             Frame::GivenUp => (6, 2),
             Frame::Pong => (7, 0),
-            // Entry nodes before 0.5 take it for a pong.
             Frame::OffersSequence => (7, 1),
         };
         let Ok(number) = u32::try_from(number) else { unreachable!("a window bounds the number") };

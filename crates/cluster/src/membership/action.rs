@@ -100,7 +100,7 @@ pub enum Action {
     AwaitOffset(u64),
     /// Hand a message that came over the bus to this node's subscribers.
     Deliver {
-        /// The sender runs Larder 0.3 or later, and so relays its shard messages to forwarding clients itself.
+        /// The sender runs Larder, and so relays its shard messages to forwarding clients itself.
         is_relayed: bool,
         /// The channel.
         channel: Vec<u8>,

@@ -45,7 +45,7 @@ pub struct SimNode {
     pub table: Arc<RoutingTable>,
     /// While the process is down: its machine runs and refuses connections.
     pub refuses: bool,
-    /// Like release 0.2, it neither sends nor reads service notices.
+    /// Like Redis and Valkey, it neither sends nor reads service notices.
     pub is_old: bool,
     pub has_aof: bool,
     pub replicas_keep_up: bool,

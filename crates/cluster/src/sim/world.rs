@@ -552,7 +552,7 @@ impl World {
     }
 }
 
-/// A frame as release 0.2 writes or understands it.
+/// A frame as a node without service notices writes or understands it.
 fn without_services(frame: &Arc<[u8]>) -> Arc<[u8]> {
     let Ok(Decoded::Full(mut message)) = bus::decode(frame) else { return Arc::clone(frame) };
     if let Body::Heartbeat { extensions, .. } = &mut message.body {

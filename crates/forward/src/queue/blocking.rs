@@ -20,7 +20,7 @@ const LOST_POSITION: &str = "UNBLOCKED The stream's owner has changed, and the f
 /// CLIENT UNBLOCK cannot reach the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "ERR The client is blocked on a node that does not run Larder 0.2. Unblock its link on that node, or use CLIENT KILL"
+    "ERR The client is blocked on a node that does not run Larder. Unblock its link on that node, or use CLIENT KILL"
 )]
 pub struct BlockedOnPlainLink;
 

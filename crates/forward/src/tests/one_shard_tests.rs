@@ -35,7 +35,7 @@ impl Network for Owner {
 impl Owner {
     fn new(offers_sequence: bool) -> Owner {
         let mut link = Link::stream(node(0), &Profile::default(), Millis(0));
-        link.attach(true);
+        link.attach();
         link.want_sequence(true);
         if offers_sequence {
             link.offer_sequence();

@@ -165,7 +165,7 @@ impl Forwarder {
                 .collect();
         }
         let slot = Slot::of_key(change.name);
-        // The bus brings the messages of an older node of this shard.
+        // The bus brings the messages of a Redis or Valkey node of this shard.
         let owner = table.owner(slot).filter(|it| it.services.is_some() || !table.is_copied(slot));
         owner
             .filter(|it| !it.is_failed && !self.view.is_myself(it.id))
@@ -209,7 +209,7 @@ impl Forwarder {
         let (table, slot) = (&self.view.table, Slot::of_key(channel));
         let Some((link, owner)) = self.links.get(id).zip(table.owner(slot)) else { return false };
         let owner_relays_shard = owner.services.is_none() && !table.is_copied(slot);
-        link.key.node != owner.id && (!link.link.stands_by() || owner_relays_shard)
+        link.key.node != owner.id && (!link.link.is_stream() || owner_relays_shard)
     }
 }
 

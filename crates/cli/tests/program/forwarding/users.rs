@@ -86,7 +86,7 @@ fn valkey_serves_forwarded_requests_but_no_scripts_of_limited_users() {
     let id = blocked.ask("CLIENT ID");
     blocked.send("BLPOP d 0");
     until("it is blocked", || ask(first + 1, "INFO clients").contains("blocked_clients:1"));
-    client.expect_in_last(&format!("CLIENT UNBLOCK {id}"), "does not run Larder 0.2");
+    client.expect_in_last(&format!("CLIENT UNBLOCK {id}"), "does not run Larder");
     client.expect("RPUSH d job", "1");
     assert_eq!(blocked.next(), "[d job]");
     let mut listener = Plain::to(first + 1);

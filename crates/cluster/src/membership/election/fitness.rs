@@ -16,7 +16,7 @@ pub(in crate::membership) struct Fitness {
     /// See [`SyncState`].
     pub is_in_sync: bool,
     pub is_connected: bool,
-    /// Its disk has worked for a while, and its AOF is complete. Releases before 0.4 do not say.
+    /// Its disk has worked for a while, and its AOF is complete. Redis and Valkey do not say.
     pub has_reliable_files: Option<bool>,
 }
 
@@ -43,7 +43,7 @@ impl Core {
         self.data.lacks_aof_base
     }
 
-    /// Judges this node by its state, and any other by what it has announced. Releases before 0.5 report only their link.
+    /// Judges this node by its state, and any other by what it has announced.
     pub(in crate::membership) fn fitness(&self, replica: &Node) -> Fitness {
         let is_me = replica.key == self.members.me.key;
         let is_connected =

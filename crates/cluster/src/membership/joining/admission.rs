@@ -1,5 +1,5 @@
 //! Keeps strangers out under `cluster-require-secret`. The PING or MEET of an unknown node is held back, while this node calls the
-//! sender's bus port and runs the handshake of [`Introduction`]. Earlier releases answer that handshake too, so they can still join.
+//! sender's bus port and runs the handshake of [`Introduction`].
 //!
 //! Members are not asked, so the secret can change node by node. Only TLS protects against a forged member ID.
 

@@ -51,7 +51,7 @@ impl Core {
         }
     }
 
-    /// What a node announces; `None` for Redis, Valkey and earlier versions of Larder.
+    /// What a node announces; `None` for Redis and Valkey.
     pub(super) fn notice_of(&self, node: &Node) -> Option<UpkeepNotice> {
         if node.key == self.members.me.key { Some(self.own_notice()) } else { node.upkeep }
     }

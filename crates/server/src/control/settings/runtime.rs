@@ -459,7 +459,7 @@ pub(super) fn explain(error: &ChangeError) -> String {
                                   SETTINGS SECRET"
             .to_owned(),
         ChangeError::Unsupported(name) => format!(
-            "MIXED The node {} is Redis, Valkey or Larder 0.1, and cannot hold settings. Change each node by itself",
+            "MIXED The node {} is Redis or Valkey, and cannot hold settings. Change each node by itself",
             name.escape_ascii()
         ),
         ChangeError::Replica => "READONLY A replica follows the settings of its primary. Change them there".to_owned(),

@@ -38,8 +38,6 @@ pub(super) struct Trunk {
     pinged: Option<u64>,
     /// It is in [`Links::dirty_trunks`].
     is_dirty: bool,
-    /// See [`Link::stands_by`].
-    stands_by: bool,
     /// The owner has sent [`Frame::OffersSequence`].
     offers_sequence: bool,
 }
@@ -157,7 +155,7 @@ impl Links {
         {
             trunk.streams += 1;
             trunk.put(trunk_id, id, Frame::Open, &mut self.dirty_trunks);
-            channel.link.attach(trunk.stands_by);
+            channel.link.attach();
             if trunk.offers_sequence {
                 channel.link.offer_sequence();
             }
@@ -174,7 +172,7 @@ impl Links {
 
     /// The handshake of a trunk is complete.
     pub(super) fn establish(&mut self, id: LinkId, now: Millis) {
-        let Some(Channel { key, link, endpoint, carrier: Carrier::Open(socket), .. }) =
+        let Some(Channel { key, endpoint, carrier: Carrier::Open(socket), .. }) =
             self.channels.remove(&id).map(|it| *it)
         else {
             unreachable!("the handshake took place on an open socket")
@@ -192,7 +190,6 @@ impl Links {
             probed: None,
             pinged: None,
             is_dirty: false,
-            stands_by: link.stands_by(),
             offers_sequence: false,
         };
         trunk.put(id, id, Frame::AnswersPings, &mut self.dirty_trunks);

@@ -13,7 +13,7 @@ impl ClientNetwork<'_> {
         match copy.unwrap_or_else(|| self.choose_link(part, redirect)) {
             Choice::Link(link, node) if part.has_script() && !self.refuses_writes(link) => {
                 Choice::Refused(format!(
-                    "ERR Node {node} must run Larder 0.3 to run scripts of the reader port. Upgrade it, or use the forwarding port"
+                    "ERR Node {node} must run Larder to run scripts of the reader port. Replace it, or use the forwarding port"
                 ))
             }
             choice => choice,
@@ -33,10 +33,8 @@ impl ClientNetwork<'_> {
     }
 
     /// Whether a node knows that a link belongs to the reader port. Any other primary would let a script write.
-    /// The trunk's handshake shows its version, which gossip may bring only seconds later.
+    /// The trunk's handshake shows that, which gossip may bring only seconds later.
     fn refuses_writes(&mut self, link: LinkId) -> bool {
-        self.links
-            .get(link)
-            .is_some_and(|channel| channel.link.is_stream() && channel.link.stands_by())
+        self.links.get(link).is_some_and(|channel| channel.link.is_stream())
     }
 }

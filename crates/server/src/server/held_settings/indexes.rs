@@ -84,7 +84,7 @@ pub fn check_members(server: &Server) -> Result<(), CommandError> {
 /// The reply to a change while this member belongs to the cluster.
 pub fn unsupported(member: &NodeName) -> String {
     format!(
-        "MIXED The node {} is Redis, Valkey or Larder 0.1, and cannot search. Upgrade or remove it first",
+        "MIXED The node {} is Redis or Valkey, and cannot search. Replace or remove it first",
         member.escape_ascii()
     )
 }
