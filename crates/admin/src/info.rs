@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use larder_base::DatabaseSet;
+use larder_base::release::Release;
 use larder_cluster::layout::{Address, Databases, Kind, Memory, Node, Work};
 use larder_cluster::replication::SyncState;
 
@@ -238,6 +239,11 @@ impl Info {
         node.certificate_days = self.number("tls_expires_in_seconds").map(|it| it / 86_400);
     }
 
+    /// Whether it is a Larder outside the window of rolling upgrades.
+    pub(crate) fn is_too_old(&self) -> bool {
+        Release::parse(self.text("larder_version")).is_some_and(Release::is_too_old)
+    }
+
     /// Releases before 0.6 do not notice that their file was replaced, so the version counts too.
     fn has_old_program(&self) -> bool {
         let own = version_numbers(self.text("larder_version"));
@@ -288,11 +294,6 @@ impl Info {
             "ignored" => Some(SettingsState::Ignored),
             _ => Some(SettingsState::Current),
         }
-    }
-
-    /// Whether it has `user unset` and SETTINGS RESTORE, which came after release 0.2 together with this field.
-    pub(crate) fn can_restore_settings(&self) -> bool {
-        self.number("settings_stored").is_some()
     }
 
     /// The error code with which the server refuses all writes. Other products only show whether their AOF fails.

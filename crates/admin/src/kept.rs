@@ -29,7 +29,7 @@ pub struct KeptFigures {
 }
 
 impl Info {
-    /// How much the node cannot evict; nothing for other products. Without eviction, and on 0.4, only `key-groups` counts.
+    /// How much the node cannot evict; nothing for other products. Without eviction, only `key-groups` counts.
     #[must_use]
     pub fn kept(&self) -> KeptFigures {
         let [keys, grouped] = ["kept_keys", "kept_data"].map(|name| self.number(name).unwrap_or(0));
@@ -46,7 +46,7 @@ impl Info {
 
     /// Whether the node runs a release whose key groups have `keep`, but not yet `evict`.
     pub(crate) fn lacks_evict(&self) -> bool {
-        ["0.4.", "0.5."].iter().any(|release| self.text("larder_version").starts_with(release))
+        self.text("larder_version").starts_with("0.5.")
     }
 
     /// The keys that the node cannot evict, if they will soon fill it.

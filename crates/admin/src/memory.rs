@@ -12,7 +12,7 @@ pub const SAMPLE: usize = 512;
 /// Larder's tables of slots, and each worker's input buffer. INFO counts both as data.
 const TABLE_BYTES: u64 = 2 << 20;
 const WORKER_BYTES: u64 = 1 << 20;
-/// Since 0.3 the buffers of all workers but the first are working memory, which takes at most this part of `maxmemory`.
+/// The buffers of all workers but the first are working memory, which takes at most this part of `maxmemory`.
 const WORKING_SHARE: u64 = 32;
 /// Estimates are rough, so data that cannot be evicted must leave this part of `maxmemory` free.
 const MARGIN_SHARE: u64 = 20;
@@ -123,10 +123,7 @@ impl Amount {
 /// The memory that a node with this limit needs without keys and backlog.
 pub fn own_bytes(info: &Info, limit: u64) -> u64 {
     let bytes = |name| info.number(name).unwrap_or(0);
-    let counted_max = match info.number("mem_working_workers") {
-        Some(_) => WORKER_BYTES + WORKER_BYTES.max(limit / WORKING_SHARE),
-        None => u64::MAX,
-    };
+    let counted_max = WORKER_BYTES + WORKER_BYTES.max(limit / WORKING_SHARE);
     let of_workers = |count: u64| TABLE_BYTES + counted_max.min(count * WORKER_BYTES);
     let buffers = info.number("workers").map_or(0, of_workers);
     bytes("used_memory_startup") + bytes("mem_clients_normal") + buffers

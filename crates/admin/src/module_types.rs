@@ -1,4 +1,4 @@
-//! Finds the nodes that cannot read the JSON documents or Bloom filters of another node: Larder 0.1, and Redis or Valkey without
+//! Finds the nodes that cannot read the JSON documents or Bloom filters of another node: Redis or Valkey without
 //! the module. It must never change a node.
 
 use larder_base::modules::{VALUE_TYPES, ValueType};
@@ -88,8 +88,7 @@ mod tests {
     fn a_node_reads_the_types_of_its_modules() {
         let both = "module:name=ReJSON,ver=1\nmodule:name=bf,ver=1";
         for (info, expected) in [
-            (format!("larder_version:0.2.0\n{both}"), [true, true, true]),
-            ("larder_version:0.1.0".to_owned(), [false; 3]),
+            (format!("larder_version:0.7.0\n{both}"), [true, true, true]),
             (both.to_owned(), [true, true, false]),
             ("valkey_version:9.0.0\nmodule:name=bf,ver=1".to_owned(), [false, false, true]),
         ] {

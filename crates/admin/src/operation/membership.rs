@@ -5,7 +5,6 @@ use larder_base::sort::CompactSort;
 use larder_cluster::bus::flags;
 use larder_cluster::layout::{Address, Domain, Health, Node};
 use larder_cluster::{NodeId, SlotSet};
-use larder_regions::Settings;
 
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
@@ -288,9 +287,8 @@ fn require_region(session: &mut Session, node: &Node, region: Option<u64>) -> Re
     let address = &node.address;
     let found = region_at(&mut session.pool, address)?;
     let Some(settings) = found.filter(|it| Some(it.identity()) != region) else { return Ok(()) };
-    Err(Failure::new(format!("Node {address} belongs to the region {}.", settings.own_name)).advise(
-        "Name another node. To reuse this one, send it CLUSTER RESET HARD; with Larder 0.1, stop it and delete its files instead.",
-    ))
+    Err(Failure::new(format!("Node {address} belongs to the region {}.", settings.own_name))
+        .advise("Name another node. To reuse this one, send it CLUSTER RESET HARD."))
 }
 
 fn require_no_keys(node: &Node, state: &NodeState) -> Result<(), Failure> {
@@ -428,13 +426,6 @@ fn reset(session: &mut Session, nodes: &[Node]) -> Result<(), Failure> {
                 result => result?,
             },
             result => result?,
-        }
-        // A node of version 0.1 stays its region when it is reset. A later one may be discarding its users now, which closes
-        // this connection.
-        let is_old = state.info.is_some_and(|it| it.text("larder_version").starts_with("0.1."));
-        if is_old && let Some(settings) = region_at(&mut session.pool, &old.address)? {
-            let left = Settings { epoch: settings.epoch + 1, ..settings.left() };
-            session.pool.call(&old.address, &["REGION", "CONFIGURE", &left.to_string()])?;
         }
         // Quiet clients would otherwise wait here for good. A node that refuses the login by now has closed them itself.
         let kills = ["normal", "pubsub"].map(|kind| vec!["CLIENT", "KILL", "TYPE", kind]);

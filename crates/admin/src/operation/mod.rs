@@ -33,6 +33,7 @@ mod slot_moves;
 mod small_replicas;
 mod steps;
 mod weighing;
+pub(crate) mod window;
 
 pub use database_kinds::set_databases;
 pub(crate) use database_kinds::{KindChange, unable_member};

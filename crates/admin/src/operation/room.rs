@@ -99,13 +99,7 @@ pub(super) fn check_move(
     }
     let is_whole =
         !session.options.key_by_key && survey.state(to).is_some_and(|it| it.moves_whole_slots);
-    // Larder 0.1 evicts nothing for an atomic move.
-    let is_old = survey.info(to).is_some_and(|it| it.text("larder_version").starts_with("0.1."));
-    let at_once = match is_whole {
-        true if is_old => room.held.all + incoming.all,
-        true => sizes.values().copied().max().unwrap_or(0),
-        false => 0,
-    };
+    let at_once = if is_whole { sizes.values().copied().max().unwrap_or(0) } else { 0 };
     let name = survey.layout.name(to);
     if incoming.kept > 0
         && room.evicts != Evicts::Nothing
@@ -114,19 +108,15 @@ pub(super) fn check_move(
         let problem = format!(
             "Node {name} lacks the key-groups of its new slots, and would evict their kept keys."
         );
-        let advice =
-            "Set key-groups on all nodes with `larder cluster config set`. That needs Larder 0.4.";
+        let advice = "Set key-groups on all nodes with `larder cluster config set`.";
         return Err(Failure::new(problem).advise(advice));
     }
     if let Some(needed) = room.limit_needed(incoming, at_once) {
         let is_for_whole = room.limit_needed(incoming, 0).is_none();
-        let reason = match (is_for_whole, is_old) {
-            (true, true) => "Larder 0.1 evicts no keys for an atomic move",
-            (true, false) => "the largest slot does not fit at once",
-            (false, _) if room.held.kept + incoming.kept > 0 => {
-                "key-groups leaves too little to evict"
-            }
-            (false, _) => "its maxmemory-policy cannot evict enough",
+        let reason = match is_for_whole {
+            true => "the largest slot does not fit at once",
+            false if room.held.kept + incoming.kept > 0 => "key-groups leaves too little to evict",
+            false => "its maxmemory-policy cannot evict enough",
         };
         let mut advice = room.advice(needed, incoming);
         if is_for_whole && allows_key_by_key {

@@ -12,7 +12,7 @@ use larder_protocol::response::Value;
 use larder_remote::Error;
 
 use super::failure::Failure;
-use super::{conditions, lock};
+use super::{conditions, lock, window};
 use crate::info::Info;
 use crate::pool::Pool;
 use crate::replies;
@@ -96,6 +96,8 @@ pub struct Session {
     pub(super) inherited: BTreeMap<NodeId, BTreeMap<String, String>>,
     /// The nodes are to be marked as resizing before the next slot changes its owner.
     pub(super) must_mark_resize: bool,
+    /// The command also works on nodes that are outside the window of rolling upgrades.
+    pub(super) accepts_any_release: bool,
     survey: Survey,
     seed: Address,
     /// Nodes that appear in the survey before they are members.
@@ -138,6 +140,7 @@ impl Session {
             leaving: Vec::new(),
             inherited: BTreeMap::new(),
             must_mark_resize: false,
+            accepts_any_release: false,
             seed: seed.clone(),
             guests: Vec::new(),
             name: lock::new_name(),
@@ -235,8 +238,9 @@ impl Session {
     /// Keeps other commands and the balancer out until the session is dropped, and surveys again. A dry run takes no lock.
     ///
     /// # Errors
-    /// Another command is running.
+    /// Another command is running, or a node is too old.
     pub fn lock(&mut self) -> Result<(), Failure> {
+        self.require_window()?;
         if !self.options.dry_run {
             let nodes =
                 self.layout().nodes.iter().filter(|node| self.survey.info(node.id).is_some());
@@ -246,11 +250,17 @@ impl Session {
         self.refresh()
     }
 
+    fn require_window(&self) -> Result<(), Failure> {
+        if self.accepts_any_release { Ok(()) } else { window::require(&self.survey) }
+    }
+
     /// Shows the plan, asks, and runs it.
     ///
     /// # Errors
     /// The operator declines, the cluster changes before the answer, or a step fails.
     pub fn execute(&mut self, plan: &Plan<'_>) -> Result<Outcome, Failure> {
+        // Nodes that are to join have entered the survey since the lock was taken.
+        self.require_window()?;
         if plan.tasks.is_empty() {
             return Ok(Outcome::NothingToDo);
         }

@@ -22,6 +22,8 @@ const PAUSE: Duration = Duration::from_secs(120);
 /// # Errors
 /// A node is down or would not start again, a replica does not catch up, or a node cannot save.
 pub fn shutdown(session: &mut Session) -> Result<Outcome, Failure> {
+    // Stopping all nodes is the way to upgrade from any release.
+    session.accepts_any_release = true;
     session.require_cluster()?;
     session.lock()?;
     if let Some(problem) = conditions::all_answer(session.survey()) {

@@ -85,7 +85,7 @@ struct OldNode {
 impl OldNode {
     fn of(address: &Address, info: Option<&Info>) -> Option<OldNode> {
         let is_old = |info: &Info| {
-            (1..=6).any(|minor| info.text("larder_version").starts_with(&format!("0.{minor}.")))
+            (5..=6).any(|minor| info.text("larder_version").starts_with(&format!("0.{minor}.")))
         };
         let node = || OldNode { address: address.clone(), product: info.map(Info::product) };
         info.is_none_or(is_old).then(node)
@@ -168,6 +168,7 @@ fn first_found(
 
 fn servers_at(pool: &mut Pool, seed: &Address) -> Result<Servers, Failure> {
     let survey = pool.survey_from(seed)?;
+    crate::operation::window::require(&survey)?;
     let mut servers =
         Servers { has_slots: survey.layout.owners().next().is_some(), ..Servers::default() };
     for node in &survey.layout.nodes {

@@ -150,8 +150,7 @@ impl RegionStatus {
         }
         let members =
             || primaries.iter().filter(|it| it.settings.own().is_some()).map(|it| &it.info);
-        // Larder 0.1 lacks the field.
-        self.rules = members().map(|info| info.number("region_rules").unwrap_or(1)).min();
+        self.rules = members().filter_map(|info| info.number("region_rules")).min();
         let mut obstacles = members().map(|info| info.text("region_rules_wait_for"));
         self.rules_wait_for = obstacles.find(|text| !text.is_empty()).map(str::to_owned);
         self.links = links_of(primaries.iter().map(|primary| &primary.info));

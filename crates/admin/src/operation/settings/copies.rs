@@ -5,7 +5,7 @@ use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Difference};
 
 use super::held::{entries_beyond, newest};
-use super::preconditions::{diverged, have_diverged, require_new_release};
+use super::preconditions::{diverged, have_diverged, require_larder};
 use super::{answering, joining, lock, secret};
 use crate::info::SettingsState;
 use crate::operation::conditions;
@@ -98,7 +98,7 @@ fn begin(session: &mut Session) -> Result<(), Failure> {
             "All nodes must take part. Start that node. If it has another password, set LARDER_NODE_PASSWORD to that.",
         ));
     }
-    require_new_release(session)
+    require_larder(session)
 }
 
 /// The primary comes first, or its replicas would take its former settings again.

@@ -183,7 +183,7 @@ fn can_join_despite(survey: &Survey, failure: &Failure) -> bool {
         })
 }
 
-/// A node from a copy of the cluster has its ID and its secret. Release 0.2 would spread that node's entries, and later ones drop them.
+/// A node from a copy of the cluster has its ID and its secret. The cluster would drop that node's entries.
 fn require_no_own_settings(session: &mut Session, id: NodeId) -> Result<(), Failure> {
     let survey = session.survey();
     if survey.state(survey.seed).is_some_and(|seed| seed.line(id).is_some()) {

@@ -103,8 +103,8 @@ fn plan_batch(
     Ok(plan)
 }
 
-/// The options that the changes touch, with the values that they will have on a node. Larder 0.2 does not tell the value to which
-/// an unset option returns, so it is left out there.
+/// The options that the changes touch, with the values that they will have on a node. An unset option is left out if the node
+/// does not tell the value to which it returns.
 pub(super) fn options_after(
     session: &mut Session,
     id: NodeId,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::held::newest;
-use crate::info::{Info, SettingsState};
+use crate::info::SettingsState;
 use crate::operation::failure::Failure;
 use crate::operation::session::Session;
 use crate::survey::Survey;
@@ -14,18 +14,11 @@ pub(super) const KEEP_ADVICE: &str = "Compare the nodes with `larder cluster use
 const RETURN_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Refuses members that would not understand the command.
-pub(super) fn require_new_release(session: &Session) -> Result<(), Failure> {
+pub(super) fn require_larder(session: &Session) -> Result<(), Failure> {
     let survey = session.survey();
-    match survey
-        .answering()
-        .into_iter()
-        .find(|it| !survey.info(it.id).is_some_and(Info::can_restore_settings))
-    {
-        Some(node) => Err(Failure::new(format!(
-            "Node {} is Redis, Valkey, or Larder before 0.3.",
-            node.address
-        ))
-        .advise("Upgrade that node first.")),
+    match survey.answering().into_iter().find(|it| survey.settings_state(it.id).is_none()) {
+        Some(node) => Err(Failure::new(format!("Node {} is Redis or Valkey.", node.address))
+            .advise("Replace that node first.")),
         None => Ok(()),
     }
 }

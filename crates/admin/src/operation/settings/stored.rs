@@ -71,7 +71,7 @@ pub(super) fn extend(
         return Ok(());
     }
     if changes.iter().any(|it| matches!(it, Change::UnsetUser { .. })) {
-        preconditions::require_new_release(session)?;
+        preconditions::require_larder(session)?;
     }
     plan.warnings.extend(check(session, changes)?);
     plan.warnings.extend(by_node::about_unknown_users(session, changes)?);
