@@ -83,11 +83,11 @@ pub const LONG: Tier = Tier {
         ).covering(&[paths::PROGRAM_TESTS]),
         step(
             "upgrade",
-            "from the last two releases and back, under load",
+            "from the last two releases and back, under load, and from 0.4 with a stop",
             &[],
-            &[Check("upgrade"), Check("upgrade --release 0.5")],
+            &[Check("upgrade"), Check("upgrade --release 0.5"), Check("upgrade --release 0.4")],
         )
-        .building(&[Check("upgrade --build-only"), Check("upgrade --release 0.5 --build-only")]),
+        .building(&[Check("upgrade --build-only"), Check("upgrade --release 0.5 --build-only"), Check("upgrade --release 0.4 --build-only")]),
         step(
             "operate",
             "`larder cluster` under load, and killed halfway",

@@ -1,16 +1,18 @@
 //! `cargo xtask check upgrade`: a cluster, a no-loss cluster, two regions and the recommended set-up of an earlier release are upgraded
-//! node by node while checking clients write. Those of the last two releases then go back.
+//! node by node while checking clients write, and then go back. A release outside the window takes the way in [`together`].
 //! Every handover is planned, so no mode may lose or double an acknowledged write.
 
 mod features;
 mod load;
 mod recommended;
 mod site;
+mod together;
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use larder_base::release;
 use larder_checks::{Subject, is_chosen, servers};
 
 use crate::foreign;
@@ -18,7 +20,7 @@ use features::Features;
 use load::Load;
 use site::Site;
 
-/// The releases that can be upgraded node by node.
+/// The earlier releases.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Release {
     #[value(name = "0.1")]
@@ -45,6 +47,10 @@ impl Release {
             Release::V0_5 => "0.5",
             Release::V0_6 => "0.6",
         }
+    }
+
+    fn is_too_old(self) -> bool {
+        release::Release::parse(self.version()).is_some_and(release::Release::is_too_old)
     }
 
     pub fn commit(self) -> &'static str {
@@ -104,8 +110,10 @@ pub fn run(args: &Args) -> Result<()> {
         return Ok(());
     }
     for (name, start) in DEPLOYMENTS.iter().filter(|(name, _)| is_chosen(&args.deployments, name)) {
-        let summary =
-            start(&old).and_then(|mut sites| upgrade(&mut sites, args.release, &old, &new));
+        let summary = start(&old).and_then(|mut sites| match args.release.is_too_old() {
+            true => together::upgrade(&mut sites, args.release, &old, &new),
+            false => upgrade(&mut sites, &old, &new),
+        });
         println!("{name}: {}", summary.with_context(|| format!("upgrading: {name}"))?);
     }
     if args.release < Release::V0_5 {
@@ -133,13 +141,12 @@ fn wait_for_links(program: &str, sites: &[Site]) -> Result<()> {
 
 /// Each shard runs under load in all mixes: an old primary with a new replica, then a new primary with an old replica.
 /// The sites are upgraded one after the other, so old and new regions meet too.
-fn upgrade(sites: &mut [Site], release: Release, old: &str, new: &str) -> Result<String> {
+fn upgrade(sites: &mut [Site], old: &str, new: &str) -> Result<String> {
     let mut load = Load::new(sites)?;
-    let create = |site| (release != Release::V0_1).then(|| Features::create(site, old)).transpose();
-    let mut features = sites.iter().map(create).collect::<Result<Vec<_>>>()?;
+    let features = sites.iter().map(|site| Features::create(site, old));
+    let mut features = features.collect::<Result<Vec<_>>>()?;
     // A group of regions starts newer merge rules once all its nodes know them, and then has no way back.
-    let goes_back = release >= Release::V0_4 && sites.len() == 1;
-    let programs: &[&str] = if goes_back { &[new, old] } else { &[new] };
+    let programs: &[&str] = if sites.len() == 1 { &[new, old] } else { &[new] };
     let add_prefix = format!("geo change-prefixes {} --local i:lock: --yes", sites[0].address());
     if sites.len() > 1 {
         let refusal = site::tool(new, &add_prefix).err().map(|it| format!("{it:#}"));
@@ -152,7 +159,7 @@ fn upgrade(sites: &mut [Site], release: Release, old: &str, new: &str) -> Result
             for (site, features) in sites.iter_mut().zip(&mut features) {
                 let mut after_step = |site: &Site| {
                     progress.wait()?;
-                    features.as_mut().map_or(Ok(()), |features| features.exercise(site, program))
+                    features.exercise(site, program)
                 };
                 for (primary, replica) in site.shards()? {
                     site.restart(replica, program, primary)?;
