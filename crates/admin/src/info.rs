@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use larder_base::DatabaseSet;
-use larder_base::release::Release;
 use larder_cluster::layout::{Address, Databases, Kind, Memory, Node, Work};
 use larder_cluster::replication::SyncState;
 
@@ -237,11 +236,6 @@ impl Info {
         node.is_resizing = self.text("cluster_resizing") == "1";
         node.has_old_program = self.has_old_program();
         node.certificate_days = self.number("tls_expires_in_seconds").map(|it| it / 86_400);
-    }
-
-    /// Whether it is a Larder outside the window of rolling upgrades.
-    pub(crate) fn is_too_old(&self) -> bool {
-        Release::parse(self.text("larder_version")).is_some_and(Release::is_too_old)
     }
 
     /// Releases before 0.6 do not notice that their file was replaced, so the version counts too.

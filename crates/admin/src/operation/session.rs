@@ -251,7 +251,11 @@ impl Session {
     }
 
     fn require_window(&self) -> Result<(), Failure> {
-        if self.accepts_any_release { Ok(()) } else { window::require(&self.survey) }
+        let mut nodes = self.layout().nodes.iter().filter(|_| !self.accepts_any_release);
+        nodes.try_for_each(|node| {
+            let version = self.survey.info(node.id).map_or("", |it| it.text("larder_version"));
+            window::require(&node.address, version)
+        })
     }
 
     /// Shows the plan, asks, and runs it.

@@ -16,6 +16,7 @@ pub use self::changes::{Joining, Operation, Preparation, SharedKeys, found_group
 pub use self::expected::ExpectedRegion;
 pub(crate) use self::status::faults_in;
 pub use self::status::{LinkStatus, RegionStatus, Status, links_of};
+use crate::operation::window;
 use crate::operation::{Failure, Remedy};
 use crate::{Address, Info, Pool, Value, replies};
 
@@ -168,11 +169,11 @@ fn first_found(
 
 fn servers_at(pool: &mut Pool, seed: &Address) -> Result<Servers, Failure> {
     let survey = pool.survey_from(seed)?;
-    crate::operation::window::require(&survey)?;
     let mut servers =
         Servers { has_slots: survey.layout.owners().next().is_some(), ..Servers::default() };
     for node in &survey.layout.nodes {
         let address = node.address.clone();
+        window::require(&address, survey.info(node.id).map_or("", |it| it.text("larder_version")))?;
         servers.old_nodes.extend(OldNode::of(&address, survey.info(node.id)));
         match survey.info(node.id) {
             Some(info) if info.text("regions_enabled").is_empty() => {
