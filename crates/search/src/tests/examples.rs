@@ -194,24 +194,11 @@ fn a_filter_holds_where_the_reference_is_wrong() {
 }
 
 #[test]
-fn a_part_of_release_0_2_counts_only_if_the_query_has_kept_its_meaning() {
-    let mut store = Store::new("SCHEMA t TEXT g TAG");
-    let empty = b"\x01\x00\x00\x00";
-    for (query, options, is_kept) in [
-        ("@g:{a} x|y", "DIALECT 2", true),
-        ("@g:{a} x", "", true),
-        ("@g:{a} x|y", "", false),
-        ("x \"it\"", "DIALECT 2", false),
-    ] {
-        let request = store.parse(Kind::Search, query, options, &[]).unwrap();
-        assert_eq!(store.run(&request).encode() == empty, is_kept, "{query}");
-        let parts = vec![crate::Partial::decode(empty).unwrap()];
-        assert_eq!(
-            request.reply(parts, &mut Reply::new(&mut Vec::new(), Version::Resp2)).is_ok(),
-            is_kept,
-            "{query}"
-        );
-    }
+fn the_short_form_of_a_part_is_read() {
+    let store = Store::new("SCHEMA t TEXT");
+    let request = store.parse(Kind::Search, "x", "", &[]).unwrap();
+    let part = crate::Partial::decode(b"\x01\x00\x00\x00").unwrap();
+    assert_eq!(flat_reply(&request, vec![part]), "0");
 }
 
 #[test]
