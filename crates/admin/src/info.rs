@@ -290,11 +290,6 @@ impl Info {
         }
     }
 
-    /// Whether it has `user unset` and SETTINGS RESTORE, which came after release 0.2 together with this field.
-    pub(crate) fn can_restore_settings(&self) -> bool {
-        self.number("settings_stored").is_some()
-    }
-
     /// The error code with which the server refuses all writes. Other products only show whether their AOF fails.
     #[must_use]
     pub fn write_refusal(&self) -> Option<String> {

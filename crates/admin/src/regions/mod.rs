@@ -16,6 +16,7 @@ pub use self::changes::{Joining, Operation, Preparation, SharedKeys, found_group
 pub use self::expected::ExpectedRegion;
 pub(crate) use self::status::faults_in;
 pub use self::status::{LinkStatus, RegionStatus, Status, links_of};
+use crate::operation::window;
 use crate::operation::{Failure, Remedy};
 use crate::{Address, Info, Pool, Value, replies};
 
@@ -85,7 +86,7 @@ struct OldNode {
 impl OldNode {
     fn of(address: &Address, info: Option<&Info>) -> Option<OldNode> {
         let is_old = |info: &Info| {
-            (1..=6).any(|minor| info.text("larder_version").starts_with(&format!("0.{minor}.")))
+            (5..=6).any(|minor| info.text("larder_version").starts_with(&format!("0.{minor}.")))
         };
         let node = || OldNode { address: address.clone(), product: info.map(Info::product) };
         info.is_none_or(is_old).then(node)
@@ -172,6 +173,7 @@ fn servers_at(pool: &mut Pool, seed: &Address) -> Result<Servers, Failure> {
         Servers { has_slots: survey.layout.owners().next().is_some(), ..Servers::default() };
     for node in &survey.layout.nodes {
         let address = node.address.clone();
+        window::require(&address, survey.info(node.id).map_or("", |it| it.text("larder_version")))?;
         servers.old_nodes.extend(OldNode::of(&address, survey.info(node.id)));
         match survey.info(node.id) {
             Some(info) if info.text("regions_enabled").is_empty() => {
