@@ -121,6 +121,11 @@ impl World {
             }
             at += self.span(&[0, 1, 7, 12, 20, 35, 60]);
         }
+        // Without keepers, further faults can leave an empty node's shard to an operator, while another shard takes that node.
+        if self.setup.mode == Mode::Votes && plan.len() > 1 {
+            let emptied = plan.iter_mut().filter(|fault| fault.kind == Kind::EmptyFolder);
+            emptied.for_each(|fault| fault.kind = Kind::LostData);
+        }
         plan
     }
 
