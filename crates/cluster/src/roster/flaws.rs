@@ -50,9 +50,10 @@ pub(crate) enum Flaw {
     GrantIsForgotten,
     LoadingNodeConfirmsRestart,
     LoadingNodeVotesForAnyCopy,
-    // The next two keep a shard in no-loss mode down.
+    // The next three keep a shard in no-loss mode down.
     StandstillEndsCandidacy,
     GuardedPrimaryIgnoresLostMajority,
+    PrimaryWithoutTermFeedsReplicas,
     // The rest concern clusters without keepers.
     VotersForgetFailover,
     MisledReplicaStays,

@@ -10,6 +10,7 @@ use crate::membership::event::DataReport;
 use crate::membership::node::Node;
 use crate::replication::{Era, Fork, Offset, Position, PrimaryDescription, ReplicationId, Version};
 use crate::roster::Mode;
+use crate::roster::flaws::{self, Flaw};
 use crate::routing::DownReason;
 
 /// A replica of another kind does not report whether it will stand for election. It gets so many node timeouts to do so.
@@ -121,7 +122,12 @@ impl Core {
         if self.members.me.is_replica() {
             return Err(NotReady::NotPrimary);
         }
-        let history = self.data.history.filter(|_| !self.is_recovering());
+        // A replica that already knows that no-loss mode is off comes without credentials. This node compares its copy once it
+        // knows that too, and would wait for ever for such a replica to stop replicating.
+        let has_no_term = self.is_guarded()
+            && self.keepers.agent().orders().term == 0
+            && !flaws::has(Flaw::PrimaryWithoutTermFeedsReplicas);
+        let history = self.data.history.filter(|_| !self.is_recovering() && !has_no_term);
         let fork = |ended: &Position| {
             let era = Era::of(ended.id, self.members.me.about.shard_id?)?;
             Some(Fork { era, offset: ended.offset.0 })

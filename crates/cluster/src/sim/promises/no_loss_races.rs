@@ -5,7 +5,7 @@ use super::journal::Key;
 use super::no_loss_rounds::quick_cluster;
 use super::setup::Setup;
 use super::world::{STEP_MS, World};
-use crate::membership::FailoverKind;
+use crate::membership::{Command, FailoverKind};
 
 const FORCE: Kind = Kind::Failover(FailoverKind::Force);
 
@@ -97,5 +97,19 @@ pub fn cut_a_primary_from_the_keepers(seed: u64, print: bool) -> Result<(), Stri
     };
     world.run_until("a replica takes over", 3 * world.setup.timeout, is_written)?;
     world.end(Kind::Cut(others[0]), shard);
+    world.heal()
+}
+
+/// All nodes crash, and an operator switches no-loss mode off. The primary learns of that after its replicas.
+pub fn switch_off_beside_a_restarted_primary(seed: u64, print: bool) -> Result<(), String> {
+    let plain = |drawn| Setup { shards: 1, copies: 3, syncs: false, mixes_syncs: false, ..drawn };
+    let mut world = quick_cluster(seed, print, plain)?;
+    let plan: Vec<Fault> = (0..3).map(|it| fault(0, Kind::Kill, it, 30)).collect();
+    world.play(&plan, &world.images())?;
+    world.begin(Kind::NoNews, 0);
+    world.run(500)?;
+    world.insist(1, &Command::NoLoss(false))?;
+    world.run(1000)?;
+    world.end(Kind::NoNews, 0);
     world.heal()
 }
