@@ -50,6 +50,7 @@ pub(crate) enum Flaw {
     GrantIsForgotten,
     LoadingNodeConfirmsRestart,
     LoadingNodeVotesForAnyCopy,
+    RescuedNodeClaimsLate,
     // The next three keep a shard in no-loss mode down.
     StandstillEndsCandidacy,
     GuardedPrimaryIgnoresLostMajority,

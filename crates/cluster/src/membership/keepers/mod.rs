@@ -165,6 +165,12 @@ impl Core {
         let update = self.keepers.agent.update_for(header.roster);
         if let Some(update) = update.filter(|_| header.status & status::PRESENT != 0) {
             self.send_roster_message(&[link], &update);
+            // A roster from a rescue still names the former primary. Without this node's claim, the receiver could elect
+            // another before the next ping. On its own link, the answer to its ping has that claim.
+            let is_own_link = matches!(link, LinkId::Outbound(_));
+            if is_own_link && !self.has_keepers() && !flaws::has(Flaw::RescuedNodeClaimsLate) {
+                self.send_pong(link);
+            }
         }
     }
 

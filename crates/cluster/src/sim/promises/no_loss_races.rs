@@ -113,3 +113,38 @@ pub fn switch_off_beside_a_restarted_primary(seed: u64, print: bool) -> Result<(
     world.end(Kind::NoNews, 0);
     world.heal()
 }
+
+/// After a rescue the other nodes return, the former primary with less data than its replica. Only the survivor can call them.
+pub fn rescue_beside_a_firewall(seed: u64, print: bool) -> Result<(), String> {
+    let plain = |drawn| Setup {
+        shards: 1,
+        copies: 3,
+        timeout: 3000,
+        has_aof: true,
+        syncs: false,
+        mixes_syncs: false,
+        ..drawn
+    };
+    let mut world = quick_cluster(seed, print, plain)?;
+    [0, 2].into_iter().for_each(|machine| world.stop(machine, true));
+    world.machines[0].files.aof = None;
+    world.waive_all();
+    world.run(2 * world.setup.timeout)?;
+    world.insist(1, &Command::AbandonKeepers)?;
+    world.order(1, Command::Failover(FailoverKind::Takeover))?;
+    world.run(2000)?;
+    let rescued = world.process(1).last;
+    world.begin(Kind::Isolation, 1);
+    for machine in [0, 2] {
+        world.begin(Kind::Cut(1), machine);
+        world.start(machine);
+    }
+    let apart = 1000 + world.draw(1000);
+    world.run(apart)?;
+    world.end(Kind::Isolation, 1);
+    world.run(world.setup.timeout)?;
+    [0, 2].into_iter().for_each(|machine| world.end(Kind::Cut(1), machine));
+    world.heal()?;
+    let is_kept = world.contains(world.audit.shards[0].last, rescued);
+    is_kept.then_some(()).ok_or("the rescued node has lost".to_owned())
+}

@@ -137,8 +137,11 @@ impl World {
         let fsync_ms = pick(&mut self.rng, &[self.setup.fsync_ms, 300, 1200, 2500, 4000]);
         // A save that takes longer counts as failed.
         let fsync_ms = fsync_ms.min(self.machines[0].timers().hanging_save() - 500);
-        // Without keepers, the three saves of a planned failover must fit into its pause.
-        let fsync_ms = if self.setup.mode == Mode::Votes { fsync_ms.min(1200) } else { fsync_ms };
+        // Without keepers, the three saves of a planned failover must fit into its pause, and those of an election into the
+        // wait of a restarted primary.
+        let save_ms_max = (self.setup.timeout / 3).min(1200);
+        let fsync_ms =
+            if self.setup.mode == Mode::Votes { fsync_ms.min(save_ms_max) } else { fsync_ms };
         let slow = |it| fault(0, Kind::SlowDisk(fsync_ms), it, 40 * fsync_ms);
         let slow: Vec<Fault> = self.members().map(slow).collect();
         let during_decision = self.rng.below(3 * fsync_ms.unsigned_abs() + 150).cast_signed();

@@ -5,7 +5,8 @@ use super::no_loss_disks::{
 };
 use super::no_loss_races::{
     cut_a_primary_from_the_keepers, depose_a_primary, move_beside_a_lagging_replica,
-    split_while_the_keepers_change, stall_a_joining_replica, switch_off_beside_a_restarted_primary,
+    rescue_beside_a_firewall, split_while_the_keepers_change, stall_a_joining_replica,
+    switch_off_beside_a_restarted_primary,
 };
 use super::no_loss_rounds::{run_one_loss, run_storm};
 use super::restarts::{
@@ -57,6 +58,7 @@ fn no_loss_survives_races_with_failovers_moves_and_new_keepers() {
     for_each_seed(3, move_beside_a_lagging_replica);
     for_each_seed(3, stall_a_joining_replica);
     for_each_seed(3, split_while_the_keepers_change);
+    for_each_seed(2, rescue_beside_a_firewall);
     for_each_seed(2, switch_off_beside_a_restarted_primary);
 }
 

@@ -4,7 +4,8 @@
 use super::no_loss_disks::{crash_a_sole_member, return_with_an_older_aof, shorten_most_files};
 use super::no_loss_races::{
     cut_a_primary_from_the_keepers, depose_a_primary, move_beside_a_lagging_replica,
-    split_while_the_keepers_change, stall_a_joining_replica, switch_off_beside_a_restarted_primary,
+    rescue_beside_a_firewall, split_while_the_keepers_change, stall_a_joining_replica,
+    switch_off_beside_a_restarted_primary,
 };
 use super::no_loss_rounds::run_storm;
 use super::restarts::{
@@ -36,6 +37,7 @@ const OF_FAILOVER: &[(Flaw, Run, u64)] = &[
     (Flaw::GrantIsForgotten, run_with_unequal_timeouts, 35),
     (Flaw::LoadingNodeConfirmsRestart, restart_empty_beside_loading_replicas, 0),
     (Flaw::LoadingNodeVotesForAnyCopy, fail_beside_a_stale_replica, 0),
+    (Flaw::RescuedNodeClaimsLate, rescue_beside_a_firewall, 0),
     (Flaw::StandstillEndsCandidacy, crash_beside_standstills, 0),
     (Flaw::GuardedPrimaryIgnoresLostMajority, cut_a_primary_from_the_keepers, 0),
     (Flaw::PrimaryWithoutTermFeedsReplicas, switch_off_beside_a_restarted_primary, 0),
