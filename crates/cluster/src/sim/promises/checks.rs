@@ -82,6 +82,10 @@ impl World {
         if !self.contains(copy, before.safe) && !self.audit.members[winner].has_old_files {
             return Err(format!("node {winner} lacks writes that all members had on their disks"));
         }
+        // Without keepers, a former primary that has not synced with its successor cannot show that its copy is better.
+        if self.setup.mode == Mode::Votes && self.audit.members[winner].has_old_files {
+            return Ok(());
+        }
         let began = self.now - 2 * self.setup.timeout - 8 * self.audit.fsync_ms_max;
         let is_better = |other: &usize| {
             let is_present = self.audit.members[*other].healthy_since.is_some_and(|at| at < began)
