@@ -35,7 +35,7 @@ fn assert_refused(folder: &Folder) {
     assert_eq!(server.ended(), Some(1));
     let log = server.log();
     assert!(log.contains("dump.rdb has writes that the AOF lacks"), "{log}");
-    assert!(log.contains("move appendonlydir out"), "{log}");
+    assert!(log.contains("may also lack all of the AOF's data"), "{log}");
 }
 
 #[test]
@@ -57,13 +57,40 @@ fn an_aof_is_not_loaded_over_later_writes_until_the_operator_chooses() {
 }
 
 #[test]
-fn writes_after_config_set_count_too() {
+fn a_snapshot_that_continues_the_aof_is_loaded_in_its_place() {
     let folder = with_both_files("idle-aof-config");
-    let server = setup(&folder, "yes").start();
-    turn_off(&server);
-    server.ask("SET k new");
+    for value in ["new", "newer"] {
+        let server = setup(&folder, "yes").start();
+        turn_off(&server);
+        server.ask(format!("SET k {value}"));
+        save_and_stop(server);
+        // A run without the AOF must pass the evidence on.
+        save_and_stop(setup(&folder, "no").start());
+        let server = setup(&folder, "yes").start();
+        assert_eq!(server.ask("GET k"), value);
+        assert!(server.log().contains("kept as appendonlydir.unloaded"), "{}", server.log());
+        assert!(folder.path("appendonlydir.unloaded/appendonly.aof.manifest").exists());
+    }
+}
+
+#[test]
+fn a_cluster_node_loads_its_aof_and_keeps_a_snapshot_that_has_diverged() {
+    let folder = Folder::new("idle-aof-cluster");
+    let start = |aof| setup(&folder, aof).option("cluster-enabled", "yes").start();
+    let write = |server: &Server, value: &str| {
+        let request = format!("SET k {value}");
+        until("the node serves", || server.ask(request.as_str()) == "OK");
+    };
+    let server = start("yes");
+    server.ask("CLUSTER ADDSLOTSRANGE 0 16383");
+    write(&server, "old");
     save_and_stop(server);
-    assert_refused(&folder);
+    let server = start("no");
+    write(&server, "new");
+    save_and_stop(server);
+    let server = start("yes");
+    until("the node serves its AOF", || server.ask("GET k") == "old");
+    assert!(folder.path("dump.rdb.unloaded").exists());
 }
 
 #[test]

@@ -46,7 +46,7 @@ use crate::tier::Loading;
 /// Why the server must not start: which file breaks, where and why.
 pub fn start(server: &dyn DurabilityHost) -> Result<Started, String> {
     let config = server.node().config();
-    idle_aof::require_current(server, &config)?;
+    idle_aof::choose(server, &config)?;
     adopt(&config)?;
     let (disk, set) = open(&config)?;
     let Some(mut set) = set else {

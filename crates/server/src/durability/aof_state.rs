@@ -1,7 +1,7 @@
 //! The state of the AOF that its thread shares with the rest of the server. `aof` runs the thread.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
@@ -85,6 +85,8 @@ pub struct Aof {
     pub(super) thread: Mutex<Option<JoinHandle<()>>>,
     /// While the AOF is off: the count of changes from which on the data has writes that its files lack.
     pub(super) outdated_from: AtomicU64,
+    /// While the AOF is off: the data has grown out of that in its files.
+    pub(super) is_continued: AtomicBool,
 }
 
 impl Default for Aof {
@@ -115,6 +117,7 @@ impl Default for Aof {
             status: Mutex::new(status),
             thread: Mutex::default(),
             outdated_from: AtomicU64::new(1),
+            is_continued: AtomicBool::new(false),
         }
     }
 }

@@ -270,7 +270,7 @@ fn save(
     let temporary = PathBuf::from(format!("temp-{}.rdb", std::process::id()));
     let mut named: Vec<_> = point.iter().flat_map(Point::notes).collect();
     if outdates_aof {
-        named.extend(idle_aof::note(&config));
+        named.extend(idle_aof::note(server, &config));
     }
     let result = write(server, &config, &temporary, &mut snapshot, &named);
     let rest = result.is_err().then_some(snapshot);
