@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use larder_base::DatabaseSet;
+use larder_base::release::Release;
 use larder_cluster::layout::{Address, Databases, Kind, Memory, Node, Work};
 use larder_cluster::replication::SyncState;
 
@@ -235,6 +236,8 @@ impl Info {
         node.traffic = self.traffic();
         node.is_resizing = self.text("cluster_resizing") == "1";
         node.has_old_program = self.has_old_program();
+        node.is_too_old =
+            Release::parse(self.text("larder_version")).is_some_and(Release::is_too_old);
         node.certificate_days = self.number("tls_expires_in_seconds").map(|it| it / 86_400);
     }
 

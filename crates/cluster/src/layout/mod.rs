@@ -102,6 +102,8 @@ pub struct Node {
     pub has_never_synced: bool,
     /// Its program has been replaced on disk, or is of an earlier release than the one that asks.
     pub has_old_program: bool,
+    /// Its release is outside the window of rolling upgrades.
+    pub is_too_old: bool,
     /// The whole days until the first of its certificates expires.
     pub certificate_days: Option<u64>,
     /// Its running loads, syncs, saves and slot moves.
@@ -299,6 +301,7 @@ impl Node {
             traffic: Traffic::default(),
             is_resizing: false,
             has_old_program: false,
+            is_too_old: false,
             certificate_days: None,
             reports: BTreeMap::new(),
         }

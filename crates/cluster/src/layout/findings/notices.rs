@@ -1,7 +1,7 @@
 //! The findings that leave the verdict healthy.
 
 use super::availability::{is_effect, is_unready_replica};
-use larder_base::Slot;
+use larder_base::{Slot, release};
 
 use super::{Find, Kind, Verdict};
 use crate::layout::{Crowd, Health, HotSlot, Layout, Node};
@@ -150,6 +150,10 @@ pub(super) const KINDS: &[Kind] = &[
         meaning: "A node runs an older program than the one that is installed there, or than the tool.",
         cure: "Install the new program there, and run `larder cluster restart`.",
         find: Find::Once(|layout| {
+            if let Some(nodes) = layout.names_of(|node| node.is_too_old) {
+                let subject = format!("Part of the cluster ({nodes})");
+                return Some(format!("{}.", release::refusal(&subject)));
+            }
             let nodes = layout.names_of(|node| node.has_old_program)?;
             Some(format!(
                 "An older program runs on {nodes}. Once the new one is installed there, `larder cluster restart` starts it."
