@@ -131,6 +131,8 @@ impl World {
             Kind::EmptyFolder => self.replace_files(machine, Files::default()),
             Kind::OlderFolder => {}
             Kind::LostData => {
+                // Only in no-loss mode does a node know that it has had data.
+                self.audit.members[machine].has_old_files |= self.setup.mode != Mode::NoLoss;
                 let files = Files { aof: None, ..self.machines[machine].synced.clone() };
                 self.replace_files(machine, files);
             }
