@@ -41,6 +41,16 @@ fn write(client: &mut Client) {
     client.pipeline((0..10).map(|key| format!("SET {key} {}", "x".repeat(100_000))));
 }
 
+/// Writes a burst, and returns whether any write has had to wait. On a busy machine, small requests stay below the writers' floor,
+/// and the primary lifts its limit until the replica has caught up.
+fn has_waited(primary: &Server, writer: &mut Client) -> bool {
+    if primary.field("repl_pace") != "lifted" {
+        let value = "x".repeat(100_000);
+        writer.pipeline((0..80).map(|key| format!("SET {key} {value}")));
+    }
+    primary.figure("repl_paced_writes") > 0
+}
+
 /// Runs `scene` while the link is read at 12 MB/s at most.
 fn while_reading_slowly(mut link: Client, scene: impl FnOnce()) {
     struct Stop<'a>(&'a AtomicBool);
@@ -70,10 +80,7 @@ fn writers_wait_for_a_slow_replica_and_are_free_once_it_is_gone() {
     let primary = primary();
     let mut writer = primary.connect();
     while_reading_slowly(online_replica(&primary, ""), || {
-        until("a write has waited", || {
-            write(&mut writer);
-            primary.figure("repl_paced_writes") > 0
-        });
+        until("a write has waited", || has_waited(&primary, &mut writer));
         assert_eq!(primary.ask("STRLEN 0"), 100_000);
     });
     until("the limit ends", || primary.field("repl_pace") == "free");
@@ -91,8 +98,7 @@ fn writers_also_wait_for_a_replica_that_has_never_caught_up_since_its_sync() {
     while_reading_slowly(link, || {
         until("a write has waited", || {
             acknowledgements.send("REPLCONF ACK 0");
-            write(&mut writer);
-            primary.figure("repl_paced_writes") > 0
+            has_waited(&primary, &mut writer)
         });
     });
 }

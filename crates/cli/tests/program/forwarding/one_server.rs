@@ -169,7 +169,7 @@ fn broadcast_tracking_on_a_replica_reports_each_write_of_others_once() {
     writer.ask("SET c 1; WAIT 2 0");
     assert_eq!([after_flushes(&mut reader), reader.next()], ["[invalidate [c]]"; 2]);
     assert_eq!(tracking.next(), "[invalidate [c]]");
-    tracking.expect("READONLY", "OK");
+    tracking.expect("CLIENT CAPA redirect; READONLY", "OK; OK");
     writer.ask("SET d 1");
     assert_eq!([tracking.next(), tracking.next()], ["[invalidate [d]]"; 2]);
 }
