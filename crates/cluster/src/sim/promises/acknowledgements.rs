@@ -3,30 +3,10 @@
 use std::collections::VecDeque;
 
 use super::machine::Stream;
+use super::pending::{Downlink, Uplink};
 use super::world::World;
 use crate::membership::{Command, Event};
 use crate::roster::Credentials;
-
-/// The offsets that a replica has applied and synced.
-type Offsets = (u64, Option<u64>);
-
-/// The replica's end of a link with credentials.
-#[derive(Clone, Copy, Debug)]
-pub struct Uplink {
-    /// The ticket with which it has got its credentials. It identifies the link.
-    pub ticket: u64,
-    sent: Option<Offsets>,
-}
-
-/// The primary's end.
-#[derive(Clone, Debug)]
-pub struct Downlink {
-    replica: usize,
-    ticket: u64,
-    credentials: Credentials,
-    /// The acknowledgements in the socket, each with the moment of its arrival.
-    socket: VecDeque<(i64, Offsets)>,
-}
 
 impl World {
     /// A replica has reached its primary's port. It goes on with the handshake once its credentials are saved.

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use super::machine::{Save, Stream, host, machine_at, random_id};
-use super::network::{Connection, End, Packet};
+use super::machine::{Save, Stream, random_id};
+use super::network::{Connection, End, Packet, host, machine_at};
 use super::setup::Mode;
 use super::world::World;
 use crate::bus::{self, Body, Decoded};

@@ -2,6 +2,7 @@
 //! request to every node that would take it.
 
 use super::journal::{Key, Write};
+use super::pending::Reply;
 use super::setup::Mode;
 use super::world::World;
 use crate::fence::Access;
@@ -11,20 +12,6 @@ use crate::roster::{Orders, Permit};
 /// The time between two writes to a key, and between two reads.
 const WRITE_MS: i64 = 50;
 const READ_MS: i64 = 20;
-
-/// A reply that waits at the gate.
-#[derive(Clone, Copy, Debug)]
-pub struct Reply {
-    pub key: Key,
-    pub is_write: bool,
-    /// The node's last record when the request had run.
-    pub last: Write,
-    /// The last value that any client had been told of when the request began.
-    pub floor: usize,
-    pub began: i64,
-    /// It began while the node was in no-loss mode.
-    pub is_gated: bool,
-}
 
 impl World {
     /// Slots move only in the runs of no-loss mode. `sim::imports` moves them in the others.

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use larder_base::Rng;
 use larder_base::time::Millis;
 
-use super::acknowledgements::{Downlink, Uplink};
-use super::clients::Reply;
 use super::journal::{Key, Write};
-use super::moves::{Job, Message};
+use super::network::host;
+use super::pending::{Downlink, Job, Message, Reply, Uplink};
 use super::setup::Setup;
 use crate::fence::{self, Access, WhenDown};
 use crate::membership::{Action, Core, DataReport, Event, Settings};
@@ -388,12 +387,4 @@ impl Machine {
             *ends = (now + self.fsync_ms).min(*ends);
         }
     }
-}
-
-pub fn host(machine: usize) -> String {
-    format!("10.0.0.{}", machine + 1)
-}
-
-pub fn machine_at(host: &str) -> usize {
-    host.strip_prefix("10.0.0.").unwrap().parse::<usize>().unwrap() - 1
 }

@@ -21,6 +21,7 @@ mod no_loss_checks;
 mod no_loss_disks;
 mod no_loss_races;
 mod no_loss_rounds;
+mod pending;
 mod restarts;
 mod rounds;
 mod setup;

@@ -2,6 +2,7 @@
 //! the real server, the target does not wait for its replicas, so the core alone must protect the key.
 
 use super::journal::Key;
+use super::pending::{Content, Job, Message, Stage};
 use super::world::World;
 use crate::SlotSet;
 use crate::membership::{Command, Event};
@@ -10,49 +11,6 @@ use crate::slot_import::SlotImport;
 
 /// How long either side waits for the other, unless an operator cancels the move.
 const PATIENCE_MS: i64 = 2500;
-
-/// One side of a move.
-#[derive(Clone, Debug)]
-pub struct Job {
-    about: SlotImport,
-    /// The machine on the other side.
-    peer: usize,
-    stage: Stage,
-    pub gives_up_at: i64,
-}
-
-/// The stages in their order. A number is the ticket of a command to the core.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
-    /// The source has paused the slot's writes, and has sent the key.
-    Paused,
-    Beginning {
-        ticket: u64,
-        value: usize,
-    },
-    Preparing(u64),
-    /// The target waits for the source's grant.
-    Prepared,
-    Offering(u64),
-    /// Either side waits for the keepers.
-    Undecided,
-}
-
-/// What the two sides tell each other.
-#[derive(Clone, Debug)]
-pub struct Message {
-    arrival: i64,
-    from: usize,
-    about: SlotImport,
-    content: Content,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Content {
-    Key(usize),
-    Prepared,
-    Granted,
-}
 
 impl World {
     /// An operator tells a primary to move the slot to another shard. Nothing happens if it does not serve the slot.

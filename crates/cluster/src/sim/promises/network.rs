@@ -53,3 +53,11 @@ impl Network {
         }
     }
 }
+
+pub fn host(machine: usize) -> String {
+    format!("10.0.0.{}", machine + 1)
+}
+
+pub fn machine_at(host: &str) -> usize {
+    host.strip_prefix("10.0.0.").unwrap().parse::<usize>().unwrap() - 1
+}

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use super::clients::Reply;
 use super::journal::Key;
+use super::pending::Reply;
 use super::world::World;
 use crate::roster::{self, Entry, Member, Roster};
 

@@ -2,7 +2,8 @@
 
 use super::faults::{Fault, Kind};
 use super::journal::slot_of;
-use super::machine::{DiskFault, Files, host};
+use super::machine::{DiskFault, Files};
+use super::network::host;
 use super::setup::{Mode, pick};
 use super::world::World;
 use crate::membership::{Command, FailoverKind};

@@ -2,7 +2,7 @@
 
 use larder_base::Rng;
 
-use super::machine::host;
+use super::network::host;
 use crate::bus::ClusterSecret;
 use crate::membership::{Seed, Settings};
 

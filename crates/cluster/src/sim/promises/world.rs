@@ -6,8 +6,8 @@ use larder_base::Rng;
 
 use super::audit::Audit;
 use super::journal::{Write, slot_of};
-use super::machine::{Machine, Process, host, random_id};
-use super::network::Network;
+use super::machine::{Machine, Process, random_id};
+use super::network::{Network, host};
 use super::setup::{Mode, Setup};
 use crate::membership::{Command, Core, DataReport, Event, Start};
 use crate::node_id::NodeId;
