@@ -41,7 +41,7 @@ fn write(client: &mut Client) {
     client.pipeline((0..10).map(|key| format!("SET {key} {}", "x".repeat(100_000))));
 }
 
-/// Writes a burst, and returns whether any write has had to wait. On a busy machine, small requests stay below the writers' floor,
+/// Writes a burst, and returns whether any write has had to wait. Small requests can stay below the writers' floor,
 /// and the primary lifts its limit until the replica has caught up.
 fn has_waited(primary: &Server, writer: &mut Client) -> bool {
     if primary.field("repl_pace") != "lifted" {
@@ -79,10 +79,17 @@ fn while_reading_slowly(mut link: Client, scene: impl FnOnce()) {
 fn writers_wait_for_a_slow_replica_and_are_free_once_it_is_gone() {
     let primary = primary();
     let mut writer = primary.connect();
-    while_reading_slowly(online_replica(&primary, ""), || {
-        until("a write has waited", || has_waited(&primary, &mut writer));
+    let link = online_replica(&primary, "");
+    let mut acknowledgements = Client::over(link.socket().try_clone().unwrap()).unwrap();
+    while_reading_slowly(link, || {
+        until("a write has waited", || {
+            // The first acknowledgement may have come during the sync, when a replica does not count yet.
+            acknowledgements.send("REPLCONF ACK 0");
+            has_waited(&primary, &mut writer)
+        });
         assert_eq!(primary.ask("STRLEN 0"), 100_000);
     });
+    drop(acknowledgements);
     until("the limit ends", || primary.field("repl_pace") == "free");
     let waits = primary.figure("repl_paced_writes");
     (0..5).for_each(|_| write(&mut writer));
