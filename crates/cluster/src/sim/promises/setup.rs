@@ -6,7 +6,7 @@ use super::network::host;
 use crate::bus::ClusterSecret;
 use crate::membership::{Seed, Settings};
 
-/// Who decides a failover, and when a write is acknowledged.
+/// The failover mode of the cluster. It also determines when a write is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// The primaries vote.
