@@ -1,10 +1,11 @@
 //! Starts in a folder whose AOF was switched off for a while.
 
 use std::fs;
+use std::time::Duration;
 
-use larder_testing::{Folder, Server, Setup, until};
+use larder_testing::{Folder, Server, Setup, free_port, until};
 
-use crate::harness::larder;
+use crate::harness::{PROGRAM, larder, start_exactly};
 
 fn setup(folder: &Folder, aof: &str) -> Setup {
     larder().dir(folder).option("appendonly", aof)
@@ -25,8 +26,11 @@ fn with_both_files(name: &str) -> Folder {
 }
 
 fn turn_off(server: &Server) {
+    // The log also has the lines of earlier runs in this folder.
+    let closings = || server.log().matches("forced to disk and closed").count();
+    let earlier = closings();
     server.ask("CONFIG SET appendonly no");
-    until("the AOF is closed", || server.log().contains("forced to disk and closed"));
+    until("the AOF is closed", || closings() > earlier);
 }
 
 #[track_caller]
@@ -71,6 +75,26 @@ fn a_snapshot_that_continues_the_aof_is_loaded_in_its_place() {
         assert!(server.log().contains("kept as appendonlydir.unloaded"), "{}", server.log());
         assert!(folder.path("appendonlydir.unloaded/appendonly.aof.manifest").exists());
     }
+}
+
+#[test]
+#[ignore = "needs strace"]
+fn a_snapshot_that_is_taken_while_a_slow_disk_closes_the_aof_keeps_its_writes() {
+    let folder = with_both_files("idle-aof-slow");
+    let (dir, port) = (folder.0.display().to_string(), free_port());
+    // `-D` leaves the program as the child, and `-P` slows only the AOF's syncs.
+    let line = format!(
+        "-D -f -qq -o /dev/null -P {dir}/appendonlydir/appendonly.aof.1.incr.aof -e trace=fsync,fdatasync \
+         -e inject=fsync,fdatasync:delay_enter=400000 {PROGRAM} server --port {port} --dir {dir} \
+         --logfile {dir}/log --appendonly yes"
+    );
+    let server = start_exactly("strace", &line.split(' ').collect::<Vec<_>>(), port);
+    server.connect().pipeline(["SET k logged", "CONFIG SET appendonly no"]);
+    // The value must survive at any timing. This pause puts the write into the closing's first sync.
+    std::thread::sleep(Duration::from_millis(150));
+    server.ask("SET k new");
+    save_and_stop(server);
+    assert_eq!(setup(&folder, "yes").start().ask("GET k"), "new");
 }
 
 #[test]

@@ -508,6 +508,7 @@ impl Writer {
             return;
         };
         let config = self.server.node().config();
+        let closing = self.server.durability().aof.closing.lock();
         if self.server.durability().gate.is_failing() {
             // The last chance.
             let _ = log.mend();
@@ -517,6 +518,7 @@ impl Writer {
             log.sync(&*self.server)?;
             log.set.close().map_err(Trouble::Disk)
         });
+        drop(closing);
         match ended {
             Ok(_) => notice("The append-only file was forced to disk and closed"),
             Err(Trouble::Disk(error)) => {

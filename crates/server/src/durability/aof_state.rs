@@ -87,6 +87,8 @@ pub struct Aof {
     pub(super) outdated_from: AtomicU64,
     /// While the AOF is off: the data has grown out of that in its files.
     pub(super) is_continued: AtomicBool,
+    /// Held from the last write that the AOF takes until its files have stopped changing. Its holder waits only for the disk.
+    pub(super) closing: Mutex<()>,
 }
 
 impl Default for Aof {
@@ -118,6 +120,7 @@ impl Default for Aof {
             thread: Mutex::default(),
             outdated_from: AtomicU64::new(1),
             is_continued: AtomicBool::new(false),
+            closing: Mutex::default(),
         }
     }
 }

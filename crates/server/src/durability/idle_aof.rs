@@ -52,7 +52,11 @@ pub(super) fn is_outdated(server: &dyn DurabilityHost, changes: u64) -> bool {
 
 /// The name and text of the note for a snapshot of such data, if there is an AOF.
 pub(super) fn note(server: &dyn DurabilityHost, config: &Config) -> Option<(&'static str, String)> {
-    let is_continued = server.durability().aof.is_continued.load(Ordering::Relaxed);
+    let aof = &server.durability().aof;
+    // An AOF that is being closed takes no more writes but still grows, which would void the note. One whose closing has not
+    // begun will get all writes of this snapshot.
+    let _closed = aof.closing.lock();
+    let is_continued = aof.is_continued.load(Ordering::Relaxed);
     fingerprint(config).map(|text| (NOTE, text + if is_continued { CONTINUES } else { "" }))
 }
 
