@@ -24,7 +24,7 @@ use crate::cluster;
 use crate::config::{Config, RawConfig, Supervision};
 use crate::control::{settings, table};
 use crate::durability::leftovers::{self, warn_unless_writable};
-use crate::durability::{aof, aof_load, save};
+use crate::durability::{aof, aof_load, restart_snapshot, save};
 use crate::node::Node;
 use crate::node::certificates;
 use crate::node::listening::{self, BoundListeners};
@@ -352,6 +352,7 @@ fn keep_running(
         if rounds.is_multiple_of(10) {
             report_work(server, supervisor, &mut shown);
             save::tick(&**server);
+            restart_snapshot::tick(&**server);
             server.node.key_stats.tick(crate::system::clock::Instant::now());
             server.node.certificates.look(&server.node.config(), &server.listeners);
         }
@@ -455,6 +456,7 @@ fn load(server: &Arc<Server>) -> Result<(), String> {
         false => save::load_at_start(&**server).map(|()| None),
     };
     loaded.and_then(|log| {
+        restart_snapshot::look(&**server);
         aof::start(&(Arc::clone(server) as _), Arc::clone(&server.aof_lending), log)
             .map_err(|error| format!("No thread for the log: {error}"))
     })

@@ -87,6 +87,7 @@ mod renewals;
 mod replicas;
 mod replies;
 mod request_paths;
+mod restart_snapshot;
 mod restarts;
 mod restored_settings;
 mod script_memory;

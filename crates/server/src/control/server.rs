@@ -299,8 +299,9 @@ fn shutdown(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
         return Ok(());
     }
     crate::system::log::notice("User requested shutdown...");
-    shutdown::ask(server, ShutdownOptions::of(asked), dirty)
-        .map_err(|_| CommandError::text(shutdown::REFUSAL))?;
+    let mut options = ShutdownOptions::of(asked);
+    options.by_operator = call.session.modes.operator.is_some();
+    shutdown::ask(server, options, dirty).map_err(|_| CommandError::text(shutdown::REFUSAL))?;
     match server.node.engine.registry.find(args.at(0)) {
         Some(entry) if server.shutdown.is_wanted() && !server.node.is_stopping() => {
             let waiter = super::waiter(call, entry, args, None);

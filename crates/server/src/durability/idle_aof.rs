@@ -3,17 +3,17 @@
 //! module must never judge by file times, which a copy does not keep. The file that is not loaded is renamed, and kept.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use larder_persist::aof::set::read_manifest;
 use larder_persist::crc64::Crc64;
-use larder_persist::rdb::{Item, Reader};
 
 use super::aof_state::Aof;
 use super::files::FolderDisk;
 use super::host::DurabilityHost;
+use super::snapshot_notes;
 use crate::config::Config;
 use crate::config::folder::sync_folder;
 use crate::system::log::warning;
@@ -142,21 +142,9 @@ pub fn find(config: &Config, data_folder: &Path) -> Option<PathBuf> {
 }
 
 fn later_snapshot(server: &dyn DurabilityHost, config: &Config) -> Option<Later> {
-    let noted = noted(server, config)?;
+    let noted = snapshot_notes::read(server, config, NOTE)?;
     let rest = noted.strip_prefix(&fingerprint(config)?)?;
     Some(if rest == CONTINUES { Later::Continues } else { Later::Diverges })
-}
-
-/// The note of the RDB file. A file that cannot be read proves nothing.
-fn noted(server: &dyn DurabilityHost, config: &Config) -> Option<String> {
-    let source = BufReader::new(File::open(&config.dbfilename).ok()?);
-    let mut reader = Reader::new(source, &server.engine().settings.thresholds).ok()?;
-    while let Ok(Some(Item::Aux(name, text))) = reader.next_item() {
-        if name == NOTE.as_bytes() {
-            return String::from_utf8(text).ok();
-        }
-    }
-    None
 }
 
 /// A checksum of the length and the beginning of each file. `None` without an AOF that can be read.

@@ -27,9 +27,11 @@ pub mod progress;
 pub mod rdb_file;
 pub mod received;
 pub mod region_state;
+pub mod restart_snapshot;
 mod rewrite;
 pub mod save;
 pub mod save_state;
+mod snapshot_notes;
 mod staged;
 
 pub use larder_engine::{changed, journal, record};

@@ -22,7 +22,7 @@ use super::host::DurabilityHost;
 use super::point::Point;
 use super::rdb_file::{self, Due, Loaded};
 use super::save_state::{Job, Picture, SaveError};
-use super::{cut, idle_aof, leftovers};
+use super::{cut, idle_aof, leftovers, restart_snapshot};
 use crate::config::Config;
 use crate::config::folder::sync_folder;
 use crate::system::clock::{Instant, now};
@@ -41,7 +41,8 @@ fn path(config: &Config) -> PathBuf {
 fn picture(server: &dyn DurabilityHost, dirty: u64) -> Result<Picture, SaveError> {
     let snapshot = cut::whole(server.node()).map_err(|snapshot::Busy| SaveError::Busy)?;
     let outdates_aof = idle_aof::is_outdated(server, dirty);
-    Ok(Picture { snapshot, point: server.history_point(), outdates_aof })
+    let restart_note = restart_snapshot::note(server);
+    Ok(Picture { snapshot, point: server.history_point(), outdates_aof, restart_note })
 }
 
 /// Begins a save in the background. Only in the exclusive section.
@@ -264,11 +265,11 @@ fn save(
     server: &dyn DurabilityHost,
     picture: Picture,
 ) -> (Result<(), SaveError>, Option<Snapshot>) {
-    let Picture { mut snapshot, point, outdates_aof } = picture;
+    let Picture { mut snapshot, point, outdates_aof, restart_note } = picture;
     let config = server.node().config();
     let target = path(&config);
     let temporary = PathBuf::from(format!("temp-{}.rdb", std::process::id()));
-    let mut named: Vec<_> = point.iter().flat_map(Point::notes).collect();
+    let mut named: Vec<_> = point.iter().flat_map(Point::notes).chain(restart_note).collect();
     if outdates_aof {
         named.extend(idle_aof::note(server, &config));
     }
@@ -279,7 +280,7 @@ fn save(
         if is_unwanted() {
             return Err(SaveError::GivenUp);
         }
-        fs::rename(&temporary, &target)?;
+        restart_snapshot::replace(server, &temporary, &target)?;
         let folder = target.parent().filter(|folder| !folder.as_os_str().is_empty());
         sync_folder(folder.unwrap_or(Path::new(".")))?;
         Ok(())

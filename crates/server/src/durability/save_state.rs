@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
+use larder_cluster::replication::Offset;
 use larder_engine::restrictions::{Restriction, Restrictions};
 use larder_persist::rdb::{Version, WriteError};
 use larder_store::snapshot::Snapshot;
@@ -42,10 +43,23 @@ pub struct Saves {
     pub(super) ended_at: AtomicU64,
     /// Keys loaded at the start, and keys that had expired by then.
     pub(super) loaded: [AtomicUsize; 2],
+    /// The snapshot that only carries the data across a restart.
+    pub for_restart: RestartSnapshot,
     /// The start has loaded the snapshot file.
     pub began_from_snapshot: AtomicBool,
     /// Where that file came from, if it was the backup of a region.
     pub backup_origin: std::sync::OnceLock<larder_regions::Origin>,
+}
+
+/// The count of changes and the journal's end. A full sync moves only the second.
+pub(super) type Position = (u64, Offset);
+
+/// The state of `restart_snapshot`.
+#[derive(Debug, Default)]
+pub struct RestartSnapshot {
+    pub(super) is_requested: AtomicBool,
+    /// The position of the data after the start, while the file is marked. The lock is held while the file is replaced or deleted.
+    pub(super) found_at: Mutex<Option<Position>>,
 }
 
 /// What became of the last save, and when.
@@ -93,6 +107,7 @@ impl Saves {
             at_end: AtomicBool::new(false),
             ended_at: AtomicU64::new(u64::MAX),
             loaded: [AtomicUsize::new(0), AtomicUsize::new(0)],
+            for_restart: RestartSnapshot::default(),
             began_from_snapshot: AtomicBool::new(false),
             backup_origin: std::sync::OnceLock::new(),
         }
@@ -260,6 +275,8 @@ pub(super) struct Picture {
     pub(super) point: Option<Point>,
     /// It has writes that were made while the AOF was off.
     pub(super) outdates_aof: bool,
+    /// The AUX field of a snapshot that only carries the data across a restart.
+    pub(super) restart_note: Option<(&'static str, String)>,
 }
 
 /// A picture that is to be written, and the modifications at its cut.

@@ -18,8 +18,8 @@ use super::shutdown_state::{Handover, Phase, Run, ShutdownOptions};
 use crate::blocking::Waiter;
 use crate::client::connection::Service;
 use crate::cluster::handover;
-use crate::durability::save;
 use crate::durability::save_state::SaveError;
+use crate::durability::{restart_snapshot, save};
 use crate::node::worker_messages::WorkerMessage;
 use crate::server::Server;
 use crate::system::clock::now;
@@ -354,6 +354,7 @@ fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Ref
     let saves =
         wanted && !server.node.engine.restrictions.has_any(crate::durability::cut::UNSAVABLE);
     server.durability.saves.ask_at_end(saves);
+    restart_snapshot::request(server, options.by_operator);
     if saves && server.cluster.is_on() {
         // Nothing is served during the save.
         refuse_forwarding(server);
@@ -367,6 +368,7 @@ fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Ref
         warning(&reason.to_string());
         warning("Errors trying to shut down the server. Check the logs for more information.");
         server.durability.saves.ask_at_end(false);
+        restart_snapshot::request(server, false);
         call_off(server);
         return Err(reason);
     }

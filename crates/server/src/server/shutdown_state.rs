@@ -25,6 +25,8 @@ pub struct ShutdownOptions {
     pub(super) failover: bool,
     /// No client can be told to ask again: a log that is being begun is waited for.
     pub(super) by_signal: bool,
+    /// `larder cluster` has asked, so a snapshot only carries the data across the restart.
+    pub by_operator: bool,
 }
 
 impl ShutdownOptions {
@@ -42,6 +44,7 @@ impl ShutdownOptions {
             safe: said("safe"),
             failover: said("failover"),
             by_signal: false,
+            by_operator: false,
         }
     }
 }
