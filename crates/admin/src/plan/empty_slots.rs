@@ -20,7 +20,10 @@ pub(super) fn share(shards: &mut [Shard], present: &[Shard]) {
     let is_new =
         |(after, before): (&Shard, &Shard)| before.pieces.is_empty() && !after.pieces.is_empty();
     let opens = pairs().any(is_new);
-    if !opens && pairs().all(|(after, before)| occupied(after).eq(occupied(before))) {
+    // The slots of a closing shard are not among the present ones, and must move even if they are empty.
+    let count = |shards: &[Shard]| shards.iter().map(|shard| shard.pieces.len()).sum::<usize>();
+    let closes = count(shards) > count(present);
+    if !opens && !closes && pairs().all(|(after, before)| occupied(after).eq(occupied(before))) {
         shards.clone_from_slice(present);
     }
     let shares = shares(shards);

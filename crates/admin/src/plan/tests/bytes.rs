@@ -85,6 +85,21 @@ fn machines_of_unequal_size_fill_alike_in_a_rebalance_and_when_shards_come_and_g
 }
 
 #[test]
+fn a_closing_shard_without_keys_gives_all_its_slots_to_machines_of_unequal_size() {
+    let start = created(&[0, 1, 2], 0);
+    for bytes in [0, 30 * MB] {
+        let measured =
+            weights(&start, &[100 * MB, 300 * MB, 100 * MB], |it| if it == 1 { bytes } else { 0 });
+        let removed = weighed(&start, &measured, removal(&[id(2)])).layout;
+        let shape = Shape { shards: 2, replicas: 0 };
+        let shrunk = weighed(&start, &measured, |it| reshape(it, shape, &[id(2)]).unwrap()).layout;
+        for layout in [removed, shrunk] {
+            assert_eq!((layout.unassigned().len(), layout.owners().count()), (0, 2));
+        }
+    }
+}
+
+#[test]
 fn a_new_shard_gets_half_of_the_empty_slots_beside_a_few_large_tags() {
     let (two, _) = with_nodes(created(&[0], 0), &[1]);
     let measured = weights(&two, &[100 * MB; 2], |it| if it < 40 { 2 * MB } else { 0 });
