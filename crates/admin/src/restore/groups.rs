@@ -28,9 +28,12 @@ pub fn combined<'a>(
     let keeps = |group: &KeyGroups| group.rules().iter().any(|(_, _, keeps)| *keeps);
     let staying = || of_target.iter().filter(|it| winners == Winners::All || keeps(it));
 
-    let first = staying().filter(|_| winners != Winners::None);
+    // A group that both have releases no key, even if it lies inside one that keeps.
+    let of_backup = each_group(&backup);
+    let common = of_target.iter().filter(|group| of_backup.contains(group));
+    let first = staying().chain(common).filter(|_| winners != Winners::None);
     let first = first.fold(KeyGroups::default(), |all, group| with(&all, group).unwrap_or(all));
-    let (mut all, of_backup) = (first.clone(), each_group(&backup));
+    let mut all = first.clone();
     for group in of_backup.iter().chain(staying()) {
         // A narrower group can end the protection of keys without selecting the same ones.
         all = with(&all, group).filter(|it| kept::released(&first, it).is_empty()).unwrap_or(all);
@@ -95,6 +98,7 @@ mod tests {
     fn key_groups_are_combined_and_each_difference_is_named() {
         let (a, b, both) = ("a prefix=a keep", "b prefix=b keep", "b prefix=b keep c db=1 evict");
         let (cache, counters) = ("cache db=2 evict", "counters db=2 keep");
+        let nested = "data db=0 keep pages prefix=page:";
         for (saved, present, winners, expected, phrase) in [
             (a, b, Keeping, "a prefix=a keep b prefix=b keep", "keeps these key groups"),
             (a, b, Winners::None, "a prefix=a keep b prefix=b keep", "lacks: 'b prefix=b keep'."),
@@ -106,6 +110,10 @@ mod tests {
             (a, "b prefix=a evict", All, "b prefix=a evict", "'a prefix=a keep' is left out"),
             (cache, counters, Keeping, counters, "'cache db=2 evict' is left out"),
             (cache, counters, Winners::None, cache, "loses these key groups"),
+            (nested, nested, Keeping, nested, ""),
+            (nested, nested, All, nested, ""),
+            (nested, nested, Winners::None, nested, ""),
+            (nested, "data db=0 keep", Keeping, "data db=0 keep", "page:' is left out"),
         ] {
             let (present, mut warnings) = ([present.to_owned()], Vec::new());
             assert_eq!(combined(saved, present.iter(), winners, &mut warnings), expected);
