@@ -161,6 +161,7 @@ pub fn add(
     if has_to_meet {
         draft.steps.insert(0, Step::Join(new.clone()));
     }
+    Step::Join(new.clone()).apply(&mut draft.layout);
     draft.layout.nodes.iter_mut().filter(|node| new.contains(&node.id)).for_each(assume_up);
     let joining = joining::prepare(session, &new)?;
     small_replicas::assume_limits(session, &mut draft.layout, &[])?;

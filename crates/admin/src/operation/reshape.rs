@@ -298,6 +298,7 @@ fn plan_all(
     let joining = joining::prepare(session, new)?;
     small_replicas::assume_limits(session, &mut draft.layout, wish.changes)?;
     weighing::plan(session, draft, |draft| Ok(plan::reshape(draft, wish.shape, &leaving)?))?;
+    Step::Join(new.to_vec()).apply(&mut draft.layout);
     draft.layout.nodes.iter_mut().for_each(membership::assume_up);
     let (has_keepers, no_loss) = modes(&before, wish);
     keepers::assume(&mut draft.layout, has_keepers, no_loss);

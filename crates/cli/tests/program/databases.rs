@@ -148,6 +148,24 @@ fn the_plan_for_a_second_shard_leads_to_a_growth_that_breaks_nothing() {
 
 #[test]
 #[ignore = "needs several servers"]
+fn a_shard_that_never_gets_a_key_can_be_added_and_removed() {
+    let cluster = nodes("aaa");
+    for (node, size) in cluster.iter().zip(["64mb", "256mb", "64mb"]) {
+        node.ask(format!("CONFIG SET maxmemory {size}"));
+    }
+    apply(&cluster, 1, r#""shards": 1, "replicas": 0, "unshardedDatabases": [0]"#, 0, &[]);
+    client(&cluster[0], 0).ask("SET job one");
+    let plans = [
+        apply(&cluster, 2, r#""shards": 2, "replicas": 0"#, 0, &["2 shards"]),
+        cluster.expect("add @0 @2 --replicas 0 --yes", 0, &["3 shards"]),
+    ];
+    assert!(plans.iter().all(|plan| !plan.contains("Not all of the unsharded")), "{plans:?}");
+    cluster.expect("remove @0 @2 --yes", 0, &["2 shards"]);
+    assert_eq!(client(&cluster[1], 0).ask("GET job"), "one");
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn with_several_shards_only_an_empty_database_changes_its_kind() {
     let cluster = shards(2);
     fill(&cluster[0]);
