@@ -88,12 +88,14 @@ fn a_snapshot_that_is_taken_while_a_slow_disk_closes_the_aof_keeps_its_writes() 
          -e inject=fsync,fdatasync:delay_enter=400000 {PROGRAM} server --port {port} --dir {dir} \
          --logfile {dir}/log --appendonly yes"
     );
-    let server = start_exactly("strace", &line.split(' ').collect::<Vec<_>>(), port);
+    let mut server = start_exactly("strace", &line.split(' ').collect::<Vec<_>>(), port);
     server.connect().pipeline(["SET k logged", "CONFIG SET appendonly no"]);
     // The value must survive at any timing. This pause puts the write into the closing's first sync.
     std::thread::sleep(Duration::from_millis(150));
-    server.ask("SET k new");
-    save_and_stop(server);
+    // In one batch, because the write's reply waits until the AOF is closed.
+    assert_eq!(server.connect().pipeline(["SET k new", "SAVE"]), ["OK", "OK"]);
+    server.ask_closing("SHUTDOWN NOSAVE");
+    server.wait().unwrap();
     assert_eq!(setup(&folder, "yes").start().ask("GET k"), "new");
 }
 
