@@ -1,6 +1,7 @@
 //! The reader that all binary formats share, and the writers of variable-length fields. It knows no format.
 
 use std::fmt;
+use std::slice::SliceIndex;
 
 /// The input ends too early, or a field has an impossible value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,6 +14,31 @@ impl fmt::Display for Malformed {
 }
 
 impl std::error::Error for Malformed {}
+
+/// Slicing by offsets that this program has computed. A wrong one stops the program, because an empty slice in its place would lose
+/// data in silence, and hide the bug from the fuzzers. An offset from outside input needs [`Reader`] or `get`, and an error.
+pub trait Exactly<T> {
+    /// The elements in this range.
+    fn exactly(&self, range: impl SliceIndex<[T], Output = [T]>) -> &[T];
+
+    /// The same, to be changed.
+    fn exactly_mut(&mut self, range: impl SliceIndex<[T], Output = [T]>) -> &mut [T];
+}
+
+#[expect(clippy::indexing_slicing, reason = "the panic is the purpose")]
+impl<T> Exactly<T> for [T] {
+    #[inline(always)]
+    #[track_caller]
+    fn exactly(&self, range: impl SliceIndex<[T], Output = [T]>) -> &[T] {
+        &self[range]
+    }
+
+    #[inline(always)]
+    #[track_caller]
+    fn exactly_mut(&mut self, range: impl SliceIndex<[T], Output = [T]>) -> &mut [T] {
+        &mut self[range]
+    }
+}
 
 /// The part of an input that has not been read yet. No method panics, or allocates for a length that the input only claims.
 pub struct Reader<'a>(pub &'a [u8]);

@@ -3,6 +3,7 @@
 //! runs of equal registers while most are zero. Any client may write any bytes into such a string, so
 //! everything is checked on every way in. Knows nothing of keys beyond its commands.
 
+use larder_base::bytes::Exactly;
 use larder_store::{EventClass, Impact, Text};
 use smallvec::SmallVec;
 
@@ -129,7 +130,7 @@ impl Registers {
     /// Raises each register to the other's.
     fn merge(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
         if bytes.get(4) == Some(&DENSE) {
-            let packed = bytes.get(HEADER..).unwrap_or_default().as_chunks::<3>().0;
+            let packed = bytes.exactly(HEADER..).as_chunks::<3>().0;
             let mut other = [[0; 4]; REGISTERS / 4];
             vectorized(
                 #[inline(always)]

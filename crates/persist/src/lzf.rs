@@ -1,6 +1,8 @@
 //! LZF, the compression of long texts in RDB files: literal runs and references up to 8 KiB back. It
 //! knows only bytes.
 
+use larder_base::bytes::Exactly;
+
 /// The farthest that a reference reaches back.
 const DISTANCE_MAX: usize = 1 << 13;
 /// The longest copy of one reference.
@@ -152,7 +154,7 @@ impl Compressor {
         while let Some(&[a, b, c]) = text.get(at..).and_then(<[u8]>::first_chunk::<3>) {
             match self.earlier(text, at, [a, b, c], bits) {
                 Some((distance, len)) => {
-                    literal_runs(out, text.get(literals..at).unwrap_or_default());
+                    literal_runs(out, text.exactly(literals..at));
                     reference(out, distance, len);
                     at += len;
                     literals = at;
@@ -163,7 +165,7 @@ impl Compressor {
                 return false;
             }
         }
-        literal_runs(out, text.get(literals..).unwrap_or_default());
+        literal_runs(out, text.exactly(literals..));
         out.len() <= room
     }
 

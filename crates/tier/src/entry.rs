@@ -129,6 +129,5 @@ fn split(bytes: &[u8]) -> Option<Entry<'_>> {
 
 fn checksum(entry: Entry<'_>, bytes: &[u8], serial: u64, offset: u64) -> u64 {
     let place = [serial, offset, entry.key.len() as u64].map(u64::to_le_bytes);
-    XxHash3_64::oneshot(place.as_flattened())
-        ^ XxHash3_64::oneshot(bytes.get(HEAD..).unwrap_or_default())
+    XxHash3_64::oneshot(place.as_flattened()) ^ XxHash3_64::oneshot(bytes.split_at(HEAD).1)
 }

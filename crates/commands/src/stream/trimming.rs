@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use larder_base::bytes::Exactly;
 use larder_base::number;
 use larder_store::value::stream::{Bound, Stream, StreamId};
 
@@ -227,7 +228,7 @@ impl Trimming {
                 number::decimal(len).as_bytes(),
             ]);
         }
-        let scattered = chosen.get(leading..).unwrap_or_default();
+        let scattered = chosen.exactly(leading..);
         for id in scattered {
             stream.delete(*id);
             stream.note_deleted(*id);

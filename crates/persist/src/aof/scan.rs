@@ -5,6 +5,8 @@
 
 use std::io::{self, BufRead, Seek, SeekFrom};
 
+use larder_base::bytes::Exactly;
+
 use super::log::{
     Checkpoint, Item, LogError, LogReader, LogReason, NOTE, NOTE_BYTES_MAX, parse_checksum,
 };
@@ -225,7 +227,7 @@ impl Notes {
             self.before = self.crc;
         }
         let room = NOTE_BYTES_MAX.saturating_sub(self.line.len());
-        self.line.extend_from_slice(piece.get(..room.min(piece.len())).unwrap_or_default());
+        self.line.extend_from_slice(piece.exactly(..room.min(piece.len())));
         self.crc.update(piece);
         if piece.last() != Some(&b'\n') {
             return;

@@ -7,6 +7,8 @@ use std::io::{self, Read, Seek, SeekFrom};
 
 use memchr::memmem::Finder;
 
+use larder_base::bytes::Exactly;
+
 use super::log::{NOTE, NOTE_BYTES_MAX, parse_checksum};
 use crate::crc64::Crc64;
 
@@ -73,7 +75,7 @@ impl Verifier {
                 self.verified_to = start + summed as u64;
             }
         }
-        self.crc.update(self.buffer.get(summed..end).unwrap_or_default());
+        self.crc.update(self.buffer.exactly(summed..end));
         self.summed_to = start + summed.max(end) as u64;
         Ok(has_more)
     }

@@ -1,5 +1,6 @@
 //! DUMP payloads: one value, the version of its form and a checksum. It knows no key.
 
+use larder_base::bytes::Exactly;
 use larder_store::{Note, Payload, Thresholds, Value, ValueRef};
 
 use super::encode::{Output, kind_of};
@@ -167,7 +168,7 @@ fn check_footer(payload: &[u8], judges_sum: bool) -> Result<(&[u8], Version), Du
     else {
         return Err(DumpError::Footer);
     };
-    let summed = payload.get(..split + 2).unwrap_or_default();
+    let summed = payload.exactly(..split + 2);
     let version = Version::from_number(u16::from_le_bytes(*number)).ok_or(DumpError::Footer)?;
     if judges_sum && Crc64::of(summed) != u64::from_le_bytes(*checksum) {
         return Err(DumpError::Footer);

@@ -3,6 +3,7 @@
 
 use std::io::{BufRead, ErrorKind};
 
+use larder_base::bytes::Exactly;
 use larder_store::Text;
 
 use super::{Error, Reason};
@@ -110,7 +111,7 @@ impl<R: BufRead + ?Sized> Input<R> {
             }
         }
         let held = self.source.fill_buf().map_err(|error| fail(Reason::Io(error)))?;
-        Ok(held.get(self.taken..).unwrap_or_default())
+        Ok(held.exactly(self.taken..))
     }
 
     /// Sums up what was taken and hands it back.
@@ -119,7 +120,7 @@ impl<R: BufRead + ?Sized> Input<R> {
             // No source is asked here: its buffer still holds at least what was taken.
             let held = self.source.fill_buf();
             let held = held.map_err(|error| Error { offset: self.base, reason: error.into() })?;
-            let taken = held.get(..self.taken).unwrap_or_default();
+            let taken = held.exactly(..self.taken);
             self.crc.update(taken);
             if let Some(captured) = &mut self.captured {
                 captured.extend_from_slice(taken);
@@ -151,7 +152,7 @@ impl<R: BufRead + ?Sized> Input<R> {
             }
         }
         let held = self.source.fill_buf().map_err(|error| fail(Reason::Io(error)))?;
-        let fresh = held.get(self.taken..).unwrap_or_default();
+        let fresh = held.exactly(self.taken..);
         let Some(piece) = fresh.get(..max.min(fresh.len())).filter(|piece| !piece.is_empty())
         else {
             return Err(fail(Reason::Truncated));
@@ -195,7 +196,7 @@ impl<R: BufRead + ?Sized> Input<R> {
                 piece.len()
             });
             let got = got.map_err(|error| moved(error, offset))?;
-            rest = rest.get_mut(got..).unwrap_or_default();
+            rest = rest.exactly_mut(got..);
         }
         Ok(array)
     }

@@ -6,6 +6,7 @@
 use std::io::BufRead;
 use std::mem::take;
 
+use larder_base::bytes::Exactly;
 use larder_base::{Millis, number};
 use larder_store::value::stream::Stream;
 use larder_store::{Note, Thresholds, Typed, Value};
@@ -306,7 +307,7 @@ impl<R: BufRead> Splitter<R> {
             if u64::from(count) == total {
                 return accept(Part::Payload(self.sealed()));
             }
-            let part = &mut Input::new(self.out.get(1..).unwrap_or_default());
+            let part = &mut Input::new(self.out.exactly(1..));
             let (limits, scratch) = (Thresholds::default(), &mut decode::Scratch::default());
             let elements = decode::value(part, self.kind, self.reader.version, &limits, scratch)?;
             accept(Part::Elements(elements))?;

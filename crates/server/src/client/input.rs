@@ -4,6 +4,7 @@
 
 use std::ops::Deref;
 
+use larder_base::bytes::Exactly;
 use larder_net::{ReadOutcome, Stream};
 
 /// Bytes that go from the front as they run. The others do not move up each time: a client may have sent very much behind
@@ -62,7 +63,7 @@ impl Deref for Input {
 
     fn deref(&self) -> &[u8] {
         debug_assert!(self.ran <= self.bytes.len(), "only received bytes have run");
-        self.bytes.get(self.ran..).unwrap_or(&[])
+        self.bytes.exactly(self.ran..)
     }
 }
 

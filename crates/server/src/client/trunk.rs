@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use larder_base::bytes::Exactly;
 use larder_base::time::Millis;
 use larder_forward::trunk::StreamId;
 use larder_forward::trunk::pings::Pings;
@@ -77,7 +78,7 @@ impl Trunk {
                 ReadOutcome::Failed(error) => return Err(error),
             };
             self.put_on_agenda();
-            let bytes = buffer.get(..count).unwrap_or_default();
+            let bytes = buffer.exactly(..count);
             let mut streams = self.streams.lock();
             streams.note_arrival(now);
             streams.receive(bytes).map_err(io::Error::other)?;

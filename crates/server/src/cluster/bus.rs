@@ -14,6 +14,7 @@ use std::sync::mpsc::SyncSender;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use larder_base::bytes::Exactly;
 use larder_base::time::Millis;
 use larder_cluster::bus::Screen;
 use larder_cluster::membership::{
@@ -577,7 +578,7 @@ impl Bus {
             let Some(link) = self.links.get(&token).filter(|link| !link.begun) else { return };
             match link.stream.read(&mut self.buffer) {
                 ReadOutcome::Bytes(count) => {
-                    let bytes = self.buffer.get(..count).unwrap_or(&[]).to_vec();
+                    let bytes = self.buffer.exactly(..count).to_vec();
                     self.screen(token, bytes);
                 }
                 ReadOutcome::WouldBlock => return,

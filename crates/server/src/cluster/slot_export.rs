@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use larder_base::bytes::Exactly;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_base::{DatabaseSet, Slot};
@@ -557,7 +558,7 @@ impl<'s> Export<'s> {
         match self.stream.read(&mut buffer) {
             ReadOutcome::Bytes(count) => {
                 job.heard();
-                self.hear(buffer.get(..count).unwrap_or(&[]))?;
+                self.hear(buffer.exactly(..count))?;
             }
             ReadOutcome::WouldBlock => {}
             // What was granted is decided on the bus.
@@ -638,7 +639,7 @@ impl<'s> Export<'s> {
                     }
                 }
                 WriteOutcome::Bytes(count) => {
-                    rest = rest.get(count..).unwrap_or(&[]);
+                    rest = rest.exactly(count..);
                     (moved, self.sent) = (Instant::now(), Instant::now());
                 }
                 WriteOutcome::Failed(_) => return End::failed("Connection lost to target"),

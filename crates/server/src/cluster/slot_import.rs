@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use larder_base::Slot;
+use larder_base::bytes::Exactly;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_cluster::membership::{Command, Event};
@@ -194,7 +195,7 @@ impl<'s> Import<'s> {
             match self.client.stream().read(&mut buffer) {
                 ReadOutcome::Bytes(count) => {
                     self.job.heard();
-                    input.extend_from_slice(buffer.get(..count).unwrap_or(&[]));
+                    input.extend_from_slice(buffer.exactly(..count));
                 }
                 ReadOutcome::WouldBlock => self.client.stream().wait(Until::Readable, LOOK),
                 ReadOutcome::Closed | ReadOutcome::Failed(_) => {

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use larder_base::Slot;
+use larder_base::bytes::Exactly;
 use larder_cluster::SlotSet;
 use larder_commands::Args;
 use larder_commands::rules::Route;
@@ -48,7 +49,7 @@ impl Requests {
         self.input.extend_from_slice(bytes);
         let (mut ranges, mut used, limits) = (Vec::new(), 0, RequestLimits::default());
         loop {
-            let text = self.input.get(used..).unwrap_or(&[]);
+            let text = self.input.exactly(used..);
             ranges.clear();
             let is_between = !self.parser.is_mid_request();
             let step = match is_between.then(|| ordinary(text, 0, &limits, &mut ranges)).flatten() {
@@ -59,7 +60,7 @@ impl Requests {
                 Step::Request { consumed } => {
                     let words: SmallVec<[&[u8]; 8]> =
                         ranges.iter().map(|range| range.of(text)).collect();
-                    each(Args::new(&words), text.get(..consumed).unwrap_or(&[]))?;
+                    each(Args::new(&words), text.exactly(..consumed))?;
                     used += consumed;
                 }
                 Step::Inline { .. } => return Err(Garbled.into()),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use larder_base::bytes::Exactly;
 use larder_cluster::replication::Offset;
 use larder_engine::Engine;
 use larder_engine::journal::Reader;
@@ -176,7 +177,7 @@ impl Step {
 
     /// Appends some messages to `out`, and returns whether they were the last.
     fn send_portion(&mut self, out: &mut Vec<u8>) -> Result<bool, LinkError> {
-        let unsent = self.messages.get(self.sent..).unwrap_or_default();
+        let unsent = self.messages.exactly(self.sent..);
         let (portion, rest) = Message::split(unsent, PORTION)?;
         out.extend_from_slice(portion);
         self.sent += portion.len();

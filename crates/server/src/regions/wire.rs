@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
+use larder_base::bytes::Exactly;
 use larder_net::{ReadOutcome, Stream, Until, WriteOutcome};
 use larder_regions::link::{Frames, LinkError, Message, put_frame};
 use parking_lot::Mutex;
@@ -49,7 +50,7 @@ struct Output {
 impl Output {
     /// Writes what the socket takes without waiting, and returns how much that was.
     fn write(&mut self, stream: &Stream) -> Result<usize, LinkError> {
-        let count = match stream.write(self.bytes.get(self.taken..).unwrap_or_default()) {
+        let count = match stream.write(self.bytes.exactly(self.taken..)) {
             WriteOutcome::Bytes(0) => return Ok(0),
             WriteOutcome::Bytes(count) => count,
             WriteOutcome::Failed(error) => return Err(lost(&error)),
@@ -204,7 +205,7 @@ impl<'c> Wire<'c> {
     fn read(&mut self) -> Result<usize, LinkError> {
         match self.stream.read(&mut self.input) {
             ReadOutcome::Bytes(count) => {
-                self.frames.push(self.input.get(..count).unwrap_or_default());
+                self.frames.push(self.input.exactly(..count));
                 self.heard = Instant::now();
                 self.received += count as u64;
                 Ok(count)

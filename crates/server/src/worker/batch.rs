@@ -15,6 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
+use larder_base::bytes::Exactly;
 use larder_commands::{Args, Begin};
 use larder_engine::Engine;
 use larder_engine::registry::Entry;
@@ -270,7 +271,7 @@ impl Batch {
             return Batch::empty();
         }
         Batch {
-            arena: self.arena.get(..self.filled).unwrap_or_default().to_vec(),
+            arena: self.arena.exactly(..self.filled).to_vec(),
             filled: self.filled,
             ranges: self.ranges.clone(),
             requests: self.requests.clone(),
@@ -364,7 +365,7 @@ impl Batch {
                     };
                     client.connection.input.reserve(ahead.max(count));
                 }
-                client.connection.input.add(self.arena.get(bytes).unwrap_or(&[]));
+                client.connection.input.add(self.arena.exactly(bytes));
                 self.resume(server, client, token);
             }
         }
@@ -388,7 +389,7 @@ impl Batch {
                 client.connection.flow.suspend(Wait::Output);
             }
             if let Source::Arena(range) = source {
-                client.connection.input.add(self.arena.get(range).unwrap_or(&[]));
+                client.connection.input.add(self.arena.exactly(range));
             }
             return client.charge(&server.node.ledger);
         }
@@ -670,7 +671,7 @@ impl Batch {
                 }
             }
             Source::Arena(range) => {
-                let rest = self.arena.get(range.start + used..range.end).unwrap_or(&[]);
+                let rest = self.arena.exactly(range.start + used..range.end);
                 if !rest.is_empty() {
                     client.connection.input = self.spare.pop().unwrap_or_default().into();
                     client.connection.input.add(rest);

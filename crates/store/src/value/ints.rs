@@ -1,6 +1,8 @@
 //! A sorted array of distinct integers in a blob, 2, 4 or 8 bytes each: the smallest form of a set. The
 //! blob's form is 1, 2 or 3 for the three widths. It knows no threshold.
 
+use larder_base::bytes::Exactly;
+
 use super::packed::Blob;
 
 /// The narrowest form that holds a value.
@@ -79,7 +81,7 @@ pub(super) fn insert(blob: &mut Blob, value: i64) -> bool {
     }
     let count = blob.count() + 1;
     let (bytes, width) = piece(value, form);
-    blob.splice(index * width, 0, &[bytes.get(..width).unwrap_or_default()]);
+    blob.splice(index * width, 0, &[bytes.exactly(..width)]);
     blob.set_count(count, form);
     true
 }
@@ -97,7 +99,7 @@ fn widen(blob: &mut Blob, form: u32) {
     let mut bytes = Vec::with_capacity((blob.count() + 1) * width(form));
     for value in iter(blob) {
         let (wide, width) = piece(value, form);
-        bytes.extend_from_slice(wide.get(..width).unwrap_or_default());
+        bytes.extend_from_slice(wide.exactly(..width));
     }
     let count = blob.count();
     let mut fresh = Blob::new();

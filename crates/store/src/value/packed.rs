@@ -21,6 +21,7 @@ mod gathered;
 mod numeric;
 mod one_word;
 
+use larder_base::bytes::Exactly;
 use larder_base::number;
 
 pub(in crate::value) use blob::Blob;
@@ -126,7 +127,7 @@ impl<'a> Encoded<'a> {
 
     #[inline]
     fn head_bytes(&self) -> &[u8] {
-        self.head.get(..usize::from(self.head_len)).unwrap_or_default()
+        self.head.exactly(..usize::from(self.head_len))
     }
 
     #[inline]
@@ -223,7 +224,9 @@ fn integer_of(bytes: &[u8]) -> i64 {
 /// What `element`, the exact bytes of one, holds.
 #[inline]
 fn decode(element: &[u8]) -> Text<'_> {
-    let Some((tag, rest)) = element.split_first() else { return Text::Bytes(b"") };
+    let Some((tag, rest)) = element.split_first() else {
+        unreachable!("an element begins with its tag")
+    };
     match *tag {
         0..TINY_INT => Text::Bytes(rest),
         TINY_INT..SHORT_INT => Text::Int(i64::from(tag & 63)),
@@ -231,9 +234,9 @@ fn decode(element: &[u8]) -> Text<'_> {
             let low = rest.first().copied().unwrap_or(0);
             Text::Int(SHORT_INT_BASE + (i64::from(tag & 31) << 8) + i64::from(low))
         }
-        MEDIUM_TEXT.. => Text::Bytes(rest.get(1..).unwrap_or_default()),
-        TEXT_2 => Text::Bytes(rest.get(2..).unwrap_or_default()),
-        TEXT_4 => Text::Bytes(rest.get(4..).unwrap_or_default()),
+        MEDIUM_TEXT.. => Text::Bytes(rest.exactly(1..)),
+        TEXT_2 => Text::Bytes(rest.exactly(2..)),
+        TEXT_4 => Text::Bytes(rest.exactly(4..)),
         _ => Text::Int(integer_of(rest)),
     }
 }
@@ -373,7 +376,7 @@ impl<const BACK: bool> Packed<BACK> {
         let view = self.as_view();
         let moved = view.from(at).count();
         let mut rest = Blob::new();
-        rest.splice(0, 0, &[view.bytes.get(at..).unwrap_or_default()]);
+        rest.splice(0, 0, &[view.bytes.exactly(at..)]);
         rest.set_count(moved, 0);
         let kept = self.count() - moved;
         self.0.splice(at, self.end() - at, &[]);
@@ -429,7 +432,7 @@ impl<'a, const BACK: bool> PackedView<'a, BACK> {
 
     #[inline]
     fn rest(self, at: usize) -> &'a [u8] {
-        self.bytes.get(at..).unwrap_or_default()
+        self.bytes.exactly(at..)
     }
 
     /// The bytes of the element at `at`, and where the next one starts.

@@ -5,6 +5,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use larder_base::bytes::Exactly;
 use larder_base::limits::KIB;
 use larder_commands::rules::{Forwarding, Special};
 use larder_commands::{Args, CommandError};
@@ -239,7 +240,7 @@ impl Responder<'_> {
         let ReadOutcome::Bytes(count) = client.connection.read(&mut bytes) else { return };
         client.session.totals.received += count as u64;
         client.session.active = now();
-        client.connection.input.add(bytes.get(..count).unwrap_or_default());
+        client.connection.input.add(bytes.exactly(..count));
         self.answer_all(client, token);
         self.send(client);
         if client.session.is_closing() && token != 0 {

@@ -7,6 +7,7 @@
 
 use std::ops::Range;
 
+use larder_base::bytes::Exactly;
 use larder_base::slot::Slot;
 use larder_commands::rules::{Replay, Route};
 use larder_commands::{Args, Begin, Find, Flags, KeySpec, Run};
@@ -107,7 +108,7 @@ impl Batch {
     /// The places of those arguments.
     #[inline(always)]
     pub fn ranges(&self, request: &Parsed) -> &[ArgRange] {
-        self.words.get(request.words.clone()).unwrap_or_default()
+        self.words.exactly(request.words.clone())
     }
 
     /// The request of a step, and its command.
@@ -134,7 +135,7 @@ impl Batch {
     /// The steps of a list that belong to these requests.
     pub fn within<'s>(steps: &'s [Step], requests: &Range<usize>) -> &'s [Step] {
         let position = |request| steps.partition_point(|step| (step.request as usize) < request);
-        steps.get(position(requests.start)..position(requests.end)).unwrap_or_default()
+        steps.exactly(position(requests.start)..position(requests.end))
     }
 
     /// The number of the request that begins the transaction of this one, or else its own.
@@ -228,6 +229,12 @@ impl Batch {
         }
         Some(1)
     }
+}
+
+/// A range of the input that is to be journaled. A load journals nothing, and passes no bytes.
+#[inline]
+pub fn journaled_part(journaled: &[u8], range: Range<usize>) -> &[u8] {
+    if journaled.is_empty() { journaled } else { journaled.exactly(range) }
 }
 
 /// For a write that can be split by key: the words that belong to each key.

@@ -7,6 +7,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use larder_base::bytes::Exactly;
 use larder_commands::Args;
 use larder_commands::cost::LONG_NANOS;
 use larder_engine::restrictions::Restriction;
@@ -14,7 +15,7 @@ use larder_store::view::DeferredCounts;
 use larder_tier::Claim;
 use parking_lot::MutexGuard;
 
-use super::batch::{Batch, Role, WINDOW};
+use super::batch::{Batch, Role, WINDOW, journaled_part};
 use super::crew::{Crew, WEIGHT_MIN};
 use super::lane::{Job, Outcome};
 use super::{Applied, Applier, ApplierGuard, ApplyError, replay_settings};
@@ -105,7 +106,7 @@ impl Applier<'_> {
     }
 
     fn job_for(&self, batch: &Arc<Batch>, input: &Arc<Vec<u8>>, requests: Range<usize>) -> Job {
-        let parsed = batch.requests.get(requests.clone()).unwrap_or_default();
+        let parsed = batch.requests.exactly(requests.clone());
         let len = parsed.first().zip(parsed.last()).map_or(0, |(a, b)| b.bytes.end - a.bytes.start);
         let journal = &self.server.engine().journal;
         Job {
@@ -182,8 +183,8 @@ impl Applier<'_> {
 
     /// Journals requests as the serial path would.
     fn record_batch(&mut self, batch: &Batch, journaled: &[u8], requests: Range<usize>) {
-        let parsed = batch.requests.get(requests).unwrap_or_default();
-        let bytes = |range: Range<usize>| journaled.get(range).unwrap_or_default();
+        let parsed = batch.requests.exactly(requests);
+        let bytes = |range| journaled_part(journaled, range);
         let (mut start, mut is_unit_start) = (None, true);
         for request in parsed {
             if is_unit_start && request.role != Role::Plain {
@@ -213,7 +214,7 @@ impl Applier<'_> {
         requests: Range<usize>,
     ) -> Result<bool, ApplyError> {
         let mut is_asked = false;
-        for request in batch.requests.get(requests).unwrap_or_default() {
+        for request in batch.requests.exactly(requests) {
             match (request.role, request.entry) {
                 #[cfg(test)]
                 (Role::Message, Some(entry)) if entry.control.is_none() => {

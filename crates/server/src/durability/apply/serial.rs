@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use larder_base::bytes::Exactly;
 use larder_commands::cost::LONG_NANOS;
 use larder_commands::rules::Replay;
 use larder_commands::{Args, Flags, Run};
@@ -14,7 +15,7 @@ use larder_store::keyspace::Located;
 use larder_tier::Claim;
 use smallvec::SmallVec;
 
-use super::batch::{Batch, Parsed, WINDOW};
+use super::batch::{Batch, Parsed, WINDOW, journaled_part};
 use super::{Applied, Applier, ApplierGuard, ApplyError, OUT_KEPT_BYTES, failure, replay_settings};
 use crate::execution::{Caller, Execution, Origin};
 use crate::node::client_slots::WorkerState;
@@ -56,7 +57,7 @@ impl Applier<'_> {
     /// Prefetches the keys of the requests from `first` on, and starts the reads of their cold values.
     pub(super) fn open_window(&self, batch: &Batch, input: &[u8], first: usize) -> Window {
         let requests = first..batch.requests.len().min(first + WINDOW);
-        let parsed = batch.requests.get(requests.clone()).unwrap_or_default();
+        let parsed = batch.requests.exactly(requests.clone());
         let engine = self.server.engine();
         let slots = engine.keyspace.ahead(self.db);
         let target_of = |request: &Parsed| {
@@ -120,7 +121,7 @@ impl Applier<'_> {
             return Ok(Applied::Done);
         };
         window.advance();
-        let raw = journaled.get(parsed.bytes.clone()).unwrap_or_default();
+        let raw = journaled_part(journaled, parsed.bytes.clone());
         self.apply(state, Args::new(&batch.words(parsed, input)), raw)
     }
 
@@ -161,7 +162,7 @@ impl Applier<'_> {
             }
             execution.reply().truncate(0);
             if records && super::goes_on(&result) {
-                let raw = journaled.get(parsed.bytes.clone()).unwrap_or_default();
+                let raw = journaled_part(journaled, parsed.bytes.clone());
                 super::note_keys(&engine.changed, engine.journal.append_raw(*db, raw), &request);
             }
             execution.commit(&mut state.stats, ready);

@@ -1,5 +1,6 @@
 //! Reads and writes the open socket of a link or a trunk.
 
+use larder_base::bytes::Exactly;
 use larder_forward::part::LinkId;
 use larder_net::{Event, Interest, Reactor, ReadOutcome, Stream, Token, WriteOutcome};
 
@@ -55,7 +56,7 @@ impl Socket {
                 ReadOutcome::Closed => return Err(CLOSED),
                 ReadOutcome::Failed(error) => return Err(error.into()),
             };
-            take(buffer.get(..count).unwrap_or_default())?;
+            take(buffer.exactly(..count))?;
             (reads, has_more) = (reads + 1, count == buffer.len() || event.ended);
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! Takes a long request out of a batch, so that another thread can run it. A large request is not copied.
 
+use larder_base::bytes::Exactly;
 use larder_protocol::request::RequestParser;
 
 use super::{Batch, Parsed, Piece, Source};
@@ -24,13 +25,13 @@ impl Batch {
             std::mem::replace(place, Piece::new(place.token, Source::Own, Input::default()));
         // The request before it shows where it begins.
         let first = request.saturating_sub(1).max(piece.requests.start);
-        let mut requests = self.requests.get(first..=request).unwrap_or_default().to_vec();
+        let mut requests = self.requests.exactly(first..=request).to_vec();
         let Some(long) = requests.last_mut() else { unreachable!("the request is in the batch") };
         let ranges = if is_last {
             std::mem::take(&mut self.ranges)
         } else {
             let first = std::mem::take(&mut long.first);
-            self.ranges.get(first..first + long.count).unwrap_or_default().to_vec()
+            self.ranges.exactly(first..first + long.count).to_vec()
         };
         if let Source::Arena(_) = piece.source {
             piece.own = piece.source.bytes(&[], &self.arena).to_vec().into();

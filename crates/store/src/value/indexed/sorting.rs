@@ -1,5 +1,7 @@
 //! Sorts the entries of a bulk load with few reads of their records, which are rarely in the processor's cache.
 
+use larder_base::bytes::Exactly;
+
 use super::tree::Entry;
 
 /// Runs up to this length are sorted by looking at the members again and again.
@@ -26,7 +28,7 @@ fn sort_run(run: &mut [Entry]) {
         pairs.take_while(|(a, b)| a == b).count()
     });
     let head = |entry: &Entry| {
-        let rest = entry.key().get(common..).unwrap_or(&[]);
+        let rest = entry.key().exactly(common..);
         let mut head = [0; 8];
         for (to, from) in head.iter_mut().zip(rest) {
             *to = *from;

@@ -6,6 +6,8 @@
 //! 255         a size of 4 bytes precedes it
 //! ```
 
+use larder_base::bytes::Exactly;
+
 const TWO_BYTES: u8 = 224;
 const FIVE_BYTES: u8 = 255;
 const ONE_BYTE_MAX: usize = TWO_BYTES as usize - 1;
@@ -42,7 +44,7 @@ impl BackLength {
 
     #[inline]
     pub fn bytes(&self) -> &[u8] {
-        self.bytes.get(..self.len).unwrap_or_default()
+        self.bytes.exactly(..self.len)
     }
 
     /// The size of the last element in `bytes`, including its back-length. `None` if there is no element.

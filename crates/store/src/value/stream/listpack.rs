@@ -4,6 +4,7 @@
 //! Six bytes of head (length of all, number of elements; 65535 = more than can be told), the elements, 0xFF. An element is
 //! a tag with its text or number, then its size, to be read backwards.
 
+use larder_base::bytes::Exactly;
 use larder_base::number;
 
 use super::super::Text;
@@ -77,7 +78,7 @@ impl Integer {
     }
 
     fn as_bytes(&self) -> &[u8] {
-        self.bytes.get(..self.len).unwrap_or_default()
+        self.bytes.exactly(..self.len)
     }
 }
 

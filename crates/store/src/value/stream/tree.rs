@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use larder_base::bytes::Exactly;
+
 /// Items of a leaf, and children of a branch.
 const NODE_MAX: usize = 64;
 /// A node with fewer is joined with a neighbour if both together are at most half a node.
@@ -174,12 +176,12 @@ impl<T: Keyed> Tree<T> {
             next = match node {
                 Node::Leaf(items) => {
                     let at = items.partition_point(|item| item.key() < key);
-                    walk.leaf = items.get(at..).unwrap_or_default().iter();
+                    walk.leaf = items.exactly(at..).iter();
                     None
                 }
                 Node::Branch(children) => {
                     let at = child_of(children, key);
-                    walk.above.push(children.get(at + 1..).unwrap_or_default().iter());
+                    walk.above.push(children.exactly(at + 1..).iter());
                     children.get(at).map(|child| &*child.node)
                 }
             };
@@ -195,12 +197,12 @@ impl<T: Keyed> Tree<T> {
             next = match node {
                 Node::Leaf(items) => {
                     let end = items.partition_point(|item| item.key() <= key);
-                    walk.leaf = items.get(..end).unwrap_or_default().iter();
+                    walk.leaf = items.exactly(..end).iter();
                     None
                 }
                 Node::Branch(children) => {
                     let at = child_of(children, key);
-                    walk.above.push(children.get(..at).unwrap_or_default().iter());
+                    walk.above.push(children.exactly(..at).iter());
                     children.get(at).map(|child| &*child.node)
                 }
             };
