@@ -103,11 +103,42 @@ impl Progress {
 /// The rules.
 #[derive(Default)]
 struct Pacer {
-    /// While writers are at the floor: when the best replica's lag was last compared, and that lag.
-    floor: Option<(Millis, u64)>,
+    /// While the best replica is behind: what has happened since its lag was last judged.
+    trial: Trial,
     is_lifted: bool,
     /// When the present series of limits began, and when one was last in force.
     episode: Option<(Millis, Millis)>,
+}
+
+/// The time for which writers were held at the floor, and what the lag did in that time.
+#[derive(Default)]
+struct Trial {
+    held_ms: i64,
+    /// The bytes by which the lag has grown, and those by which it has shrunk.
+    grown: u64,
+    shrunk: u64,
+    /// The time and the lag of the last review, if that has limited the writers.
+    last: Option<(Millis, u64)>,
+}
+
+impl Trial {
+    /// Takes the lag of the best replica that advances, if one does. Returns true if the floor has proved too fast for it.
+    fn fails(&mut self, lag: Option<u64>, now: Millis) -> bool {
+        let last = std::mem::replace(&mut self.last, lag.map(|lag| (now, lag)));
+        // After a longer gap, this process has been paused itself.
+        if let Some(((then, before), lag)) =
+            last.zip(lag).filter(|((then, _), _)| now.since(*then) <= PROGRESS_MS)
+        {
+            self.held_ms += now.since(then);
+            self.grown += lag.saturating_sub(before);
+            self.shrunk += before.saturating_sub(lag);
+        }
+        if self.held_ms < FLOOR_MS {
+            return false;
+        }
+        let ended = std::mem::replace(self, Trial { last: self.last, ..Trial::default() });
+        ended.grown > ended.shrunk
+    }
 }
 
 impl Pacer {
@@ -116,15 +147,12 @@ impl Pacer {
         let least = replicas.iter().map(|it| it.lag).min().unwrap_or(0);
         let advancing = replicas.iter().filter(|it| it.is_advancing).map(|it| it.lag).min();
         self.is_lifted &= least > 0;
-        if least <= BEHIND_BYTES || self.is_lifted {
-            self.floor = None;
-        } else if let Some((since, before)) = self.floor.or(advancing.map(|lag| (now, lag))) {
-            let (lag, is_due) = (advancing.unwrap_or(least), now.since(since) >= FLOOR_MS);
-            self.is_lifted = is_due && lag > before;
-            self.floor =
-                (!self.is_lifted).then_some(if is_due { (now, lag) } else { (since, before) });
+        let is_behind = least > BEHIND_BYTES && !self.is_lifted;
+        match is_behind {
+            true => self.is_lifted = self.trial.fails(advancing, now),
+            false => self.trial = Trial::default(),
         }
-        let is_limited = self.floor.is_some() && advancing.is_some();
+        let is_limited = is_behind && !self.is_lifted && advancing.is_some();
         self.episode.take_if(|(_, last)| now.since(*last) > EPISODE_GAP_MS);
         if is_limited || self.is_lifted {
             self.episode.get_or_insert((now, now)).1 = now;
@@ -273,10 +301,40 @@ mod tests {
     #[test]
     fn a_lifted_limit_returns_only_after_a_replica_has_caught_up() {
         let mut pacer = Pacer::default();
-        let mut review =
-            |ms, lag| pacer.review(&[Standing { lag, is_advancing: true }], Millis(ms));
-        assert!(review(0, 9 * MB) && review(2000, 8 * MB), "it gains ground");
-        assert!(!review(4000, 9 * MB) && !review(5000, MB / 2) && !review(6000, 2 * MB));
-        assert!(!review(7000, 0) && review(7001, 2 * MB));
+        let mut review = |span: std::ops::RangeInclusive<i64>, lag| {
+            let standing = [Standing { lag, is_advancing: true }];
+            span.step_by(100).map(|ms| pacer.review(&standing, Millis(ms))).reduce(|_, last| last)
+                == Some(true)
+        };
+        assert!(review(0..=1000, 9 * MB) && review(1100..=2000, 8 * MB), "it gains ground");
+        assert!(
+            !review(2100..=4000, 9 * MB)
+                && !review(5000..=5000, MB / 2)
+                && !review(6000..=6000, 2 * MB)
+        );
+        assert!(!review(7000..=7000, 0) && review(7001..=7001, 2 * MB));
+    }
+
+    #[test]
+    fn a_stall_of_the_link_or_of_this_process_is_no_time_at_the_floor() {
+        for (begin, is_paused) in (0..2500).step_by(250).flat_map(|ms| [(ms, false), (ms, true)]) {
+            let (mut pacer, mut progress) = (Pacer::default(), Progress::default());
+            let (mut sent, mut end, mut is_limited) = (0, 50 * MB, false);
+            for now in 0..10_000 {
+                let stalls = (begin..begin + 2500).contains(&now);
+                end += if is_limited { 10 } else { 100 } * MB / 1000;
+                sent += if stalls { 0 } else { 20 * MB / 1000 };
+                if !(stalls && is_paused) {
+                    let standing =
+                        progress.observe(Offset(sent), end.saturating_sub(sent), Millis(now));
+                    is_limited = pacer.review(&[standing], Millis(now));
+                    assert_ne!(
+                        pacer.pace(),
+                        Pace::Lifted,
+                        "at {now} ms, with a stall from {begin} ms"
+                    );
+                }
+            }
+        }
     }
 }
