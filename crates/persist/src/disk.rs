@@ -56,6 +56,54 @@ pub trait Disk {
     fn sync_folder(&self) -> io::Result<()>;
 }
 
+/// A folder that has subfolders, as the data folder does. [`Disk::rename`] renames those too.
+pub trait Tree: Disk + Sized {
+    /// What has this name, after following links. A name that no file can have yields `None`.
+    ///
+    /// # Errors
+    /// As the disk has them.
+    fn entry(&self, name: &str) -> io::Result<Option<Entry>>;
+
+    /// A subfolder, which need not exist.
+    #[must_use]
+    fn subfolder(&self, name: &str) -> Self;
+
+    /// Makes a subfolder, unless it exists.
+    ///
+    /// # Errors
+    /// As the disk has them.
+    fn create_folder(&self, name: &str) -> io::Result<()>;
+
+    /// Deletes a subfolder with its files, if it exists.
+    ///
+    /// # Errors
+    /// As the disk has them.
+    fn remove_folder(&self, name: &str) -> io::Result<()>;
+
+    /// Moves a file into another folder, under a name that may differ.
+    ///
+    /// # Errors
+    /// As the disk has them.
+    fn move_to(&self, name: &str, target: &Self, new_name: &str) -> io::Result<()>;
+
+    /// Makes a hard link to a file in another folder.
+    ///
+    /// # Errors
+    /// As the disk has them.
+    fn link_into(&self, name: &str, target: &Self) -> io::Result<()>;
+}
+
+/// What a name in a folder stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Entry {
+    /// A file.
+    File,
+    /// A subfolder.
+    Folder,
+    /// A symbolic link to a folder.
+    LinkedFolder,
+}
+
 /// An open file to write.
 pub trait DiskWriter: Write {
     /// Makes what was written lasting. After an error nobody knows what is: the file must be written anew.

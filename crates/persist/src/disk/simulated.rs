@@ -9,8 +9,9 @@ use std::io::{self, Cursor, Write};
 use std::rc::Rc;
 
 use larder_base::Rng;
+use larder_base::bytes::Exactly;
 
-use super::{Disk, DiskWriter};
+use super::{Disk, DiskWriter, Entry, Tree};
 
 /// What a real disk writes whole or not at all.
 const SECTOR: usize = 512;
@@ -38,6 +39,15 @@ struct Inode {
     unsynced: Vec<(usize, usize)>,
 }
 
+/// One atomic change of names.
+#[derive(Debug)]
+struct Renaming {
+    /// The path of the folder whose sync makes it last.
+    folder: String,
+    /// Each path, and what it stands for since.
+    changes: Vec<(String, Option<usize>)>,
+}
+
 #[derive(Debug, Default)]
 struct State {
     inodes: Vec<Inode>,
@@ -45,8 +55,8 @@ struct State {
     names: BTreeMap<String, usize>,
     /// Names as they surely are after a power cut.
     lasting_names: BTreeMap<String, usize>,
-    /// Changes of names since the last sync of the folder, in order: name, and what it stands for since.
-    unsynced_names: Vec<Vec<(String, Option<usize>)>>,
+    /// Changes of names since the last sync of their folder, in order.
+    unsynced_names: Vec<Renaming>,
     operations: u64,
     fault: Option<(u64, DiskFault)>,
     powerless: bool,
@@ -57,6 +67,8 @@ struct State {
 #[derive(Clone, Debug, Default)]
 pub struct SimulatedDisk {
     state: Rc<RefCell<State>>,
+    /// The path of this folder with a slash at its end, or empty. A subfolder exists while a path begins with it.
+    folder: String,
 }
 
 /// A file on it, open to write.
@@ -89,18 +101,27 @@ impl State {
         self.names.values().filter_map(|inode| self.inodes.get(*inode)).map(|i| i.now.len()).sum()
     }
 
-    fn rename_names(&mut self, changes: Vec<(String, Option<usize>)>) {
+    fn rename_names(&mut self, folder: &str, changes: Vec<(String, Option<usize>)>) {
         apply(&mut self.names, &changes);
-        self.unsynced_names.push(changes);
+        self.unsynced_names.push(Renaming { folder: folder.to_owned(), changes });
     }
 
-    fn open(&mut self, name: &str) -> usize {
-        if let Some(inode) = self.names.get(name) {
+    /// The files below a folder, by their paths from there on.
+    fn below(&self, folder: &str) -> Vec<(String, usize)> {
+        let inside = |(path, inode): (&String, &usize)| {
+            Some((path.strip_prefix(folder)?.to_owned(), *inode))
+        };
+        self.names.iter().filter_map(inside).collect()
+    }
+
+    fn open(&mut self, folder: &str, name: &str) -> usize {
+        let path = format!("{folder}{name}");
+        if let Some(inode) = self.names.get(&path) {
             return *inode;
         }
         self.inodes.push(Inode::default());
         let inode = self.inodes.len() - 1;
-        self.rename_names(vec![(name.to_string(), Some(inode))]);
+        self.rename_names(folder, vec![(path, Some(inode))]);
         inode
     }
 
@@ -181,7 +202,7 @@ impl SimulatedDisk {
     pub fn after_power_cut(&self, rng: &mut Rng) -> SimulatedDisk {
         let state = self.state.borrow();
         let mut names = state.lasting_names.clone();
-        for changes in &state.unsynced_names {
+        for Renaming { changes, .. } in &state.unsynced_names {
             if rng.below(2) == 0 {
                 apply(&mut names, changes);
             }
@@ -192,7 +213,11 @@ impl SimulatedDisk {
         });
         let inodes = inodes.collect();
         let state = State { inodes, lasting_names: names.clone(), names, ..State::default() };
-        SimulatedDisk { state: Rc::new(RefCell::new(state)) }
+        SimulatedDisk { state: Rc::new(RefCell::new(state)), folder: self.folder.clone() }
+    }
+
+    fn path(&self, name: &str) -> String {
+        format!("{}{name}", self.folder)
     }
 
     fn file(&self, inode: usize) -> SimulatedFile {
@@ -207,7 +232,7 @@ impl Disk for SimulatedDisk {
     fn create(&self, name: &str) -> io::Result<SimulatedFile> {
         let mut state = self.state.borrow_mut();
         state.begin()?;
-        let inode = state.open(name);
+        let inode = state.open(&self.folder, name);
         if let Some(inode) = state.inodes.get_mut(inode) {
             inode.now.clear();
             inode.unsynced.push((0, 0));
@@ -218,44 +243,96 @@ impl Disk for SimulatedDisk {
     fn append(&self, name: &str) -> io::Result<SimulatedFile> {
         let mut state = self.state.borrow_mut();
         state.begin()?;
-        let inode = state.open(name);
+        let inode = state.open(&self.folder, name);
         Ok(self.file(inode))
     }
 
     fn read(&self, name: &str) -> io::Result<Cursor<Vec<u8>>> {
         let mut state = self.state.borrow_mut();
         state.begin()?;
-        let inode = state.find(name)?;
+        let inode = state.find(&self.path(name))?;
         Ok(Cursor::new(state.inodes.get(inode).map(|inode| inode.now.clone()).unwrap_or_default()))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state.borrow_mut();
         state.begin()?;
-        let inode = state.find(from)?;
-        state.rename_names(vec![(from.to_string(), None), (to.to_string(), Some(inode))]);
+        let (from, to) = (self.path(from), self.path(to));
+        let below = state.below(&format!("{from}/")).into_iter();
+        let mut moved: Vec<_> = below.map(|(rest, inode)| (format!("/{rest}"), inode)).collect();
+        if moved.is_empty() {
+            moved.push((String::new(), state.find(&from)?));
+        }
+        let both =
+            |(rest, inode)| [(format!("{from}{rest}"), None), (format!("{to}{rest}"), Some(inode))];
+        state.rename_names(&self.folder, moved.into_iter().flat_map(both).collect());
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.state.borrow_mut();
         state.begin()?;
-        state.find(name)?;
-        state.rename_names(vec![(name.to_string(), None)]);
+        state.find(&self.path(name))?;
+        state.rename_names(&self.folder, vec![(self.path(name), None)]);
         Ok(())
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
         let mut state = self.state.borrow_mut();
         state.begin()?;
-        Ok(state.names.keys().cloned().collect())
+        let paths = state.below(&self.folder).into_iter().map(|(path, _)| path);
+        Ok(paths.filter(|path| !path.contains('/')).collect())
     }
 
     fn sync_folder(&self) -> io::Result<()> {
         let mut state = self.state.borrow_mut();
         state.begin()?;
-        state.lasting_names = state.names.clone();
-        state.unsynced_names.clear();
+        let State { unsynced_names, lasting_names, .. } = &mut *state;
+        for Renaming { changes, .. } in unsynced_names.extract_if(.., |it| it.folder == self.folder)
+        {
+            apply(lasting_names, &changes);
+        }
+        Ok(())
+    }
+}
+
+impl Tree for SimulatedDisk {
+    fn entry(&self, name: &str) -> io::Result<Option<Entry>> {
+        let mut state = self.state.borrow_mut();
+        state.begin()?;
+        let file = state.find(&self.path(name)).ok().map(|_| Entry::File);
+        Ok(file.or(state.below(&self.subfolder(name).folder).first().map(|_| Entry::Folder)))
+    }
+
+    fn subfolder(&self, name: &str) -> SimulatedDisk {
+        SimulatedDisk { state: Rc::clone(&self.state), folder: self.path(name) + "/" }
+    }
+
+    fn create_folder(&self, _: &str) -> io::Result<()> {
+        self.state.borrow_mut().begin().map(drop)
+    }
+
+    fn remove_folder(&self, name: &str) -> io::Result<()> {
+        let subfolder = self.subfolder(name);
+        subfolder.list()?.iter().try_for_each(|file| subfolder.remove(file))?;
+        // An empty folder has no path here, so its own deletion cannot make those of its files last.
+        subfolder.sync_folder()
+    }
+
+    fn move_to(&self, name: &str, target: &SimulatedDisk, new_name: &str) -> io::Result<()> {
+        let mut state = self.state.borrow_mut();
+        state.begin()?;
+        let inode = state.find(&self.path(name))?;
+        let changes = vec![(self.path(name), None), (target.path(new_name), Some(inode))];
+        state.rename_names(&target.folder, changes);
+        Ok(())
+    }
+
+    fn link_into(&self, name: &str, target: &SimulatedDisk) -> io::Result<()> {
+        let mut state = self.state.borrow_mut();
+        state.begin()?;
+        let inode = state.find(&self.path(name))?;
+        state.rename_names(&target.folder, vec![(target.path(name), Some(inode))]);
         Ok(())
     }
 }
@@ -271,7 +348,7 @@ impl Write for SimulatedFile {
         }
         if let Some(inode) = state.inodes.get_mut(self.inode) {
             let start = inode.now.len();
-            inode.now.extend_from_slice(bytes.get(..len).unwrap_or_default());
+            inode.now.extend_from_slice(bytes.exactly(..len));
             inode.unsynced.push((start, len));
         }
         Ok(len)
