@@ -4,6 +4,7 @@
 use std::io::{BufRead, BufReader, Cursor, Write};
 use std::sync::Arc;
 
+use larder_persist::aof::editing::{Checksums, copy};
 use larder_persist::aof::load::{Repeat, load};
 use larder_persist::aof::set::LogSet;
 use larder_persist::aof::{Commands, Item, LogError, LogReader, scan};
@@ -52,6 +53,10 @@ fn load_behind_a_seed(bytes: &[u8]) -> Option<u64> {
 }
 
 fuzz_target!(|bytes: &[u8]| {
+    let mut repaired = Vec::new();
+    if copy(Cursor::new(bytes), &mut repaired, (Checksums::Ignored, 7), &mut |_, _| true).is_ok() {
+        assert!(check_data(Cursor::new(&repaired), &mut FormOnly).is_ok(), "new checksums hold");
+    }
     let (items, error) = read(bytes);
     let (again, same) = read(BufReader::with_capacity(3, bytes));
     assert_eq!(items, again);

@@ -5,6 +5,7 @@ use larder_persist::aof::Manifest;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
+    let _ = Manifest::parse_edited(bytes);
     let Ok(manifest) = Manifest::parse(bytes) else { return };
     let text = manifest.render(true);
     if text.is_empty() {

@@ -5,7 +5,7 @@ use std::ops::Range;
 use larder_protocol::ArgRange;
 use larder_protocol::framing::{Frame, Framer};
 
-use super::log::{Checkpoint, NOTE, Place, is_in_transaction_after, parse_place};
+use super::log::{ANCESTRY, Checkpoint, NOTE, Place, is_in_transaction_after, parse_place};
 use crate::limits::TEXT_BYTES_MAX;
 
 /// The commands of one file. The loader passes it on with one buffer of that file at a time.
@@ -21,6 +21,8 @@ pub struct Commands {
     /// The last checksum note outside of a transaction.
     checkpoint: Option<Checkpoint>,
     is_malformed: bool,
+    /// The text of the last note with the ancestry.
+    pub(super) ancestry: Option<Vec<u8>>,
 }
 
 /// What the commands so far add up to.
@@ -47,6 +49,7 @@ impl Commands {
             checksums: 0,
             checkpoint: None,
             is_malformed: false,
+            ancestry: None,
         }
     }
 
@@ -93,6 +96,8 @@ impl Commands {
                 let (offset, commands) = (self.offset(), self.read.commands);
                 self.checkpoint = Some(Checkpoint { offset, checksums: self.checksums, commands });
             }
+        } else if let Some(text) = line.strip_prefix(ANCESTRY) {
+            self.ancestry = Some(text.trim_ascii_end().to_vec());
         } else if let Some(place) =
             line.strip_suffix(b"\r\n").and_then(|it| parse_place(it.get(1..)?))
         {

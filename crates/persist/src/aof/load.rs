@@ -5,6 +5,8 @@
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::sync::Arc;
 
+use larder_base::bytes::Exactly;
+
 use super::commands::Commands;
 use super::log::{LogError, LogReason, Place};
 use super::scan::{Scan, Start, scan, scan_from};
@@ -87,6 +89,8 @@ pub struct Loaded {
     /// The same if the last write was interrupted, so that its commands have no sum. It is right only if no other program has
     /// written to the log.
     pub torn_place: Option<Place>,
+    /// The text of the last note with the ancestry.
+    pub ancestry: Option<Vec<u8>>,
 }
 
 /// Repeats all of it. `accepts_torn`: an end that is missing is accepted.
@@ -125,7 +129,7 @@ pub fn load<D: Disk>(
         let found =
             scan_from(&mut watched, start).map_err(|error| LoadError::Log(name.clone(), error))?;
         if let Some(torn) = &found.cut {
-            if is_followed(set, files.get(number + 1..).unwrap_or_default())? {
+            if is_followed(set, files.exactly(number + 1..))? {
                 return Err(LoadError::TornInside(name.clone(), copy(torn)));
             }
             if !accepts_torn {
@@ -135,6 +139,7 @@ pub fn load<D: Disk>(
             loaded.cut = Some((name.clone(), found.end));
         }
         replay.up_to(found.end, repeat)?;
+        loaded.ancestry = replay.commands.ancestry.take().or(loaded.ancestry);
         let (counted, end) = replay.commands.finish();
         if end != found.end {
             return Err(malformed(name, end));

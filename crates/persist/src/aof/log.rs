@@ -9,9 +9,12 @@
 //!
 //! `#REPL:<history> <offset>` says where in which replication history the AOF is at this line. The commands behind
 //! it are bytes of that history, one after the other, up to the next such note.
+//!
+//! `#PAST:<text>` says which earlier histories that one has continued. Only a cluster node writes it, and the last one counts.
 
 use std::io::{self, BufRead, ErrorKind};
 
+use larder_base::bytes::Exactly;
 use larder_base::number;
 
 use crate::crc64::Crc64;
@@ -91,7 +94,7 @@ impl LogReason {
 
 /// Where and why the AOF breaks.
 #[derive(Debug, thiserror::Error)]
-#[error("{reason} at byte {offset}; whole up to byte {whole}")]
+#[error("{reason} at byte {offset}; whole up to byte {whole}{}", self.advice())]
 pub struct LogError {
     /// Where what is wrong begins.
     pub offset: u64,
@@ -102,6 +105,16 @@ pub struct LogError {
 }
 
 impl LogError {
+    /// The cure, if the cause may be an edit.
+    fn advice(&self) -> &'static str {
+        match self.reason {
+            LogReason::Checksum { .. } => {
+                ". If you have edited the AOF, run `larder check --fix-checksums` on its manifest. Otherwise the file is damaged"
+            }
+            _ => "",
+        }
+    }
+
     /// Whether the end is missing, rather than something wrong in what is there.
     pub fn is_torn(&self) -> bool {
         matches!(self.reason, LogReason::Torn | LogReason::OpenTransaction | LogReason::Unfinished)
@@ -127,6 +140,8 @@ pub struct LogReader<R> {
     in_transaction: bool,
     /// Whether arguments are kept, or only passed over.
     keeps: bool,
+    /// Whether a wrong checksum is an error.
+    verifies: bool,
     crc: Crc64,
     /// What sums begin with.
     seed: Crc64,
@@ -148,6 +163,7 @@ impl<R: BufRead> LogReader<R> {
             whole_crc: Crc64::new(),
             in_transaction: false,
             keeps: true,
+            verifies: true,
             crc: Crc64::new(),
             seed: Crc64::new(),
             start: offset,
@@ -159,6 +175,11 @@ impl<R: BufRead> LogReader<R> {
     /// The same without keeping arguments but the first: to verify only.
     pub fn skimming(source: R, offset: u64) -> LogReader<R> {
         LogReader { keeps: false, ..LogReader::new(source, offset) }
+    }
+
+    /// The same reader for a log that was edited, whose checksums mean nothing.
+    pub(super) fn ignoring_checksums(self) -> LogReader<R> {
+        LogReader { verifies: false, ..self }
     }
 
     /// Skims a log from a checkpoint on, where the source must stand. `seed` is what the sums of its file begin with.
@@ -314,7 +335,7 @@ impl<R: BufRead> LogReader<R> {
             let seconds = seconds.ok_or((begin, LogReason::Format("time of a note")))?;
             return Ok(Item::Timestamp(seconds));
         }
-        if let Some(written) = note.strip_prefix(b"CRC:") {
+        if let Some(written) = note.strip_prefix(b"CRC:").filter(|_| self.verifies) {
             let wrong = (begin, LogReason::Checksum { since: self.crc_since });
             let Some((sum, lasting)) = parse_checksum(written) else { return Err(wrong) };
             if begin == self.start {
@@ -348,7 +369,7 @@ impl<R: BufRead> LogReader<R> {
                 return Err(LogReason::Torn);
             }
             let held = self.source.fill_buf()?;
-            let piece = held.get(..left.min(held.len())).unwrap_or_default();
+            let piece = held.exactly(..left.min(held.len()));
             if let Some(into) = &mut into {
                 into.extend_from_slice(piece);
             }
@@ -370,7 +391,7 @@ impl<R: BufRead> LogReader<R> {
             }
             let held = self.source.fill_buf()?;
             let end = held.iter().position(|byte| *byte == b'\n').map(|at| at + 1);
-            let piece = held.get(..end.unwrap_or(held.len())).unwrap_or_default();
+            let piece = held.exactly(..end.unwrap_or(held.len()));
             if line.len() + piece.len() > LINE_BYTES_MAX {
                 return Err(LogReason::Format("line too long"));
             }
@@ -445,6 +466,8 @@ pub(super) fn parse_checksum(text: &[u8]) -> Option<(Crc64, u64)> {
     Some((Crc64::continued(sum), lasting))
 }
 
+/// How the note with the ancestry begins.
+pub(super) const ANCESTRY: &[u8] = b"#PAST:";
 /// How the note of a checksum begins.
 pub(super) const NOTE: &[u8] = b"#CRC:";
 /// A note of a checksum is no longer than this.

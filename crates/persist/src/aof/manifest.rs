@@ -4,6 +4,7 @@
 //! Each of our lines (unless `aof-checksum-enabled` is off) ends with `crc SUM`, the sum of what stands before it: by one bit an increment would be history, which
 //! is not read but deleted. Redis skips keys that it does not know, and lines without a sum are as good as its.
 
+use larder_base::bytes::Exactly;
 use larder_base::number;
 
 use crate::crc64::Crc64;
@@ -104,6 +105,20 @@ impl Manifest {
         Ok(manifest)
     }
 
+    /// Reads a manifest whose lines may have been edited, so that their checksums mean nothing.
+    ///
+    /// # Errors
+    /// As [`Manifest::parse`].
+    pub fn parse_edited(bytes: &[u8]) -> Result<Manifest, ManifestError> {
+        let lines = bytes
+            .split(|byte| *byte == b'\n')
+            .map(<[u8]>::trim_ascii)
+            .filter(|line| !line.is_empty());
+        let bare =
+            |line| [memchr::memmem::rfind(line, SUM).map_or(line, |at| line.split_at(at).0), b"\n"];
+        Manifest::parse(&lines.flat_map(bare).collect::<Vec<&[u8]>>().concat())
+    }
+
     fn add_line(&mut self, line: &[u8]) -> Result<(), &'static str> {
         if line.len() > LINE_BYTES_MAX {
             return Err("The AOF manifest file contains too long line");
@@ -181,7 +196,7 @@ impl Manifest {
             text.extend_from_slice(b" type ");
             text.extend_from_slice(kind.letter().as_bytes());
             if sums {
-                let sum = sum(text.get(begin..).unwrap_or_default());
+                let sum = sum(text.exactly(begin..));
                 text.extend_from_slice(&[SUM, sum.as_slice()].concat());
             }
             text.push(b'\n');

@@ -2,6 +2,7 @@
 //! files. It knows no command's meaning but MULTI and EXEC, and no file but through `disk`.
 
 mod commands;
+pub mod editing;
 pub mod halves;
 pub mod load;
 mod log;

@@ -11,7 +11,7 @@
 
 use std::io::{self, Read, Write};
 
-use super::log::{checksum_line, place_line};
+use super::log::{ANCESTRY, checksum_line, place_line};
 use super::manifest::{LogFile, Manifest, ManifestError, SEQ_MAX};
 use super::scan::{SECTOR, Scan};
 use crate::crc64::Crc64;
@@ -275,6 +275,15 @@ impl<D: Disk> LogSet<D> {
             Some(_) => self.append(&place_line(history, mark), mark),
             None => Ok(()),
         }
+    }
+
+    /// Hands over the note with the past of the history, where notes are written.
+    ///
+    /// # Errors
+    /// The disk fails. The caller must then repair the file.
+    pub fn ancestry(&mut self, text: &str, mark: u64) -> io::Result<()> {
+        self.seed
+            .map_or(Ok(()), |_| self.append(&[ANCESTRY, text.as_bytes(), b"\r\n"].concat(), mark))
     }
 
     /// Writes what was handed over, to where the end of this process does not harm it.
