@@ -3,7 +3,7 @@
 
 use larder_base::time::Millis;
 use larder_cluster::replication::{
-    Link, LinkConfig, Offset, Output, Position, ReplicaState, ReplicationId, SyncRequest,
+    Ancestry, Link, LinkConfig, Offset, Output, Position, ReplicaState, ReplicationId, SyncRequest,
 };
 use libfuzzer_sys::fuzz_target;
 
@@ -48,6 +48,9 @@ fn feed(bytes: &[u8], size: usize, config: &LinkConfig) -> Result<(Made, Offset)
 const INTRODUCTION: &[u8] = b"+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+OK\r\n";
 
 fuzz_target!(|bytes: &[u8]| {
+    if let Some(ancestry) = Ancestry::parse(bytes) {
+        assert_eq!(Ancestry::parse(ancestry.to_string().as_bytes()), Some(ancestry));
+    }
     let Some(([how, size], rest)) = bytes.split_first_chunk::<2>() else { return };
     let position =
         Position { id: ReplicationId::from_bits([7; 20]), offset: Offset(u64::from(*size)) };

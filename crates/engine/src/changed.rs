@@ -144,6 +144,18 @@ impl Changed {
         self.count(&log);
     }
 
+    /// Nothing has changed between this offset and the start of the log, which is still empty. Only in the exclusive section.
+    pub fn reach_back(&self, offset: Offset) {
+        self.forget(offset);
+    }
+
+    /// An offset after which nothing has changed, if changes are noted. No write may be under way.
+    #[must_use]
+    pub fn last_change(&self) -> Option<Offset> {
+        self.flush_all();
+        self.is_on().then(|| self.log.lock().open_end)
+    }
+
     fn count(&self, log: &Log) {
         let bytes = log.bytes();
         if self.bytes.load(Ordering::Relaxed) != bytes {

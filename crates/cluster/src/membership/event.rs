@@ -149,6 +149,8 @@ pub struct DataReport {
     pub history: Option<ReplicationId>,
     /// The histories that `history` has continued, each with the last offset that they share.
     pub ancestors: Vec<Position>,
+    /// On a replica without a link: an offset after which its history has changed no data.
+    pub quiet_since: Option<u64>,
     /// The position that the files named from which this process loaded its data.
     pub loaded: Option<Position>,
     /// Whether this process has accepted a write of a client.

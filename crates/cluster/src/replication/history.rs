@@ -3,6 +3,8 @@
 
 use larder_base::replication::{Offset, ReplicationId};
 
+use super::ancestry::Ancestry;
+
 /// A point in a named history: what a replica asks to continue from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
@@ -35,6 +37,25 @@ impl ReplicationHistory {
             fork: None,
             earlier: [(ReplicationId::NONE, None); 3],
         }
+    }
+
+    /// The history of loaded data, with the ancestors that its files have recorded.
+    #[must_use]
+    pub fn resumed(id: ReplicationId, ancestry: Option<&Ancestry>) -> ReplicationHistory {
+        let ended = |it: Option<Position>| {
+            it.map_or((ReplicationId::NONE, None), |it| (it.id, Some(it.offset.plus(1))))
+        };
+        let [(previous, fork), earlier @ ..] =
+            ancestry.map_or([None; 4], |it| it.ancestors).map(ended);
+        ReplicationHistory { id, previous, fork, earlier }
+    }
+
+    /// What the files record of it at an offset.
+    #[must_use]
+    pub fn ancestry(&self, offset: Offset, quiet_since: Offset) -> Ancestry {
+        let mut ancestors = self.ancestors().into_iter();
+        let ancestors = std::array::from_fn(|_| ancestors.next());
+        Ancestry { at: Position { id: self.id, offset }, quiet_since, ancestors }
     }
 
     /// A replica becomes a primary: what it followed up to `end` stays known as the previous history.

@@ -4,6 +4,7 @@
 //! The stream itself (commands in RESP) is opaque here: a byte has a number, its offset, and nothing else.
 //! Protocol: the PSYNC2 handshake as Redis 7 and Valkey 8 speak it.
 
+mod ancestry;
 mod era;
 mod history;
 mod in_sync;
@@ -12,6 +13,7 @@ mod replica_state;
 mod snapshot_feed;
 mod source;
 
+pub use ancestry::Ancestry;
 pub use era::{Era, Version};
 pub use history::{Position, ReplicationHistory};
 pub use in_sync::{LAG_MS_MAX, RecentOffsets, SyncState};

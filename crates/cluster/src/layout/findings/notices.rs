@@ -44,6 +44,18 @@ pub(super) const KINDS: &[Kind] = &[
         }),
     },
     Kind {
+        name: "unloaded_data",
+        verdict: Verdict::Healthy,
+        meaning: "A node has started without loading a data file, such as an AOF while `appendonly` is off.",
+        cure: "`larder check` shows what the file holds. Start a single server on a copy to recover keys from it. Then delete it.",
+        find: Find::Field("unloaded_data", |node, names| {
+            format!(
+                "Node {node} has not loaded this data in its folder: {}. Its log says why. Recover what you need, and delete it.",
+                names.escape_debug()
+            )
+        }),
+    },
+    Kind {
         name: "open_move",
         verdict: Verdict::Healthy,
         meaning: "An atomic slot migration is running.",

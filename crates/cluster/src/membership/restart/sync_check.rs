@@ -12,7 +12,7 @@ use crate::membership::core::Core;
 use crate::membership::event::{DataReport, LinkId};
 use crate::membership::node::{Node, NodeKey};
 use crate::node_id::NodeId;
-use crate::replication::{PrimaryDescription, ReplicationId, Source};
+use crate::replication::{Era, PrimaryDescription, ReplicationId, Source, Version};
 use crate::roster::flaws::{self, Flaw};
 
 /// The offset of data that belongs to this shard but cannot be compared: it outranks an empty node and nothing else.
@@ -197,7 +197,13 @@ impl Core {
             && !self.is_guarded()
             && !flaws::has(Flaw::LostWritesAreJudgedByFlags);
         let (forks, own) = primary.forks.zip(self.own_version()).filter(|_| applies)?;
-        Some(self.data.history != Some(primary.history) && !forks.contain(own))
+        // Heartbeats, and a handover between them, are no writes.
+        let needed = self.data.quiet_since.map_or(own.offset, |since| since.min(own.offset));
+        let shared = self.data.ancestors.iter().filter(|ended| ended.offset.0 >= needed);
+        let shard = self.members.me.about.shard_id;
+        let mut eras = shared.filter_map(|ended| Era::of(ended.id, shard?)).chain([own.era]);
+        let is_contained = eras.any(|era| forks.contain(Version { era, offset: needed }));
+        Some(self.data.history != Some(primary.history) && !is_contained)
     }
 
     /// Whether the data here may be replaced by a full sync from that server.
