@@ -6,6 +6,7 @@
 mod circles;
 mod clocks;
 mod command_names;
+mod data_files;
 mod layers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,6 +50,7 @@ pub fn run() -> Result<()> {
     wrong.extend(edges(&architecture)?);
     wrong.extend(circles::check(&files)?);
     wrong.extend(clocks::check(&files));
+    wrong.extend(data_files::check(&files));
     wrong.extend(layers::check(&architecture, &files));
     let commands = std::fs::read_to_string(root().join(command_names::TABLE))?;
     wrong.extend(command_names::check(&commands, &files));

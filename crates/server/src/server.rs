@@ -382,10 +382,19 @@ impl Server {
         self.replication.replicas.pushed().min(self.durability.gate.secured())
     }
 
+    /// Lets the replies go that wait for a stalled disk, if a replica stands in for it. Call it about ten times a second.
+    pub fn review_disk_stall(&self) {
+        if self.aof_lending.review_stall() {
+            self.secure_journal();
+        }
+    }
+
     #[inline(never)]
     fn secure_in_aof(&self, goal: Offset) {
         let replicas = &self.replication.replicas;
-        let relies = !replicas.is_empty() && self.durability.gate.relies_on_replica(now());
+        let relies = self.aof_lending.is_stalled()
+            && !replicas.is_empty()
+            && self.durability.gate.relies_on_replica(now());
         let copies = Copies {
             relied_on: if relies { replicas.furthest_sent() } else { Offset(0) },
             may_hand_over: self.cluster.is_on() && !replicas.is_empty(),

@@ -1,6 +1,7 @@
 //! From arguments and configuration file to a running server: reads them, opens the listeners, starts
 //! the workers, says what it does, and waits for the end.
 
+pub mod deletions;
 mod features;
 pub mod launcher;
 pub mod memcached;
@@ -18,13 +19,14 @@ use std::time::Duration;
 
 use larder_engine::restrictions::Restriction;
 use larder_net::{Mailbox, Reactor, TlsConfig};
+use larder_persist::folder::Load;
 
 use self::memcached::AsMemcached;
 use crate::cluster;
 use crate::config::{Config, RawConfig, Supervision};
 use crate::control::{settings, table};
 use crate::durability::leftovers::{self, warn_unless_writable};
-use crate::durability::{aof, aof_load, restart_snapshot, save};
+use crate::durability::{aof, aof_load, data_folder, save};
 use crate::node::Node;
 use crate::node::certificates;
 use crate::node::listening::{self, BoundListeners};
@@ -171,6 +173,7 @@ fn run(
             .then(|| cluster::bus::start(&(Arc::clone(&server) as _), voter))
             .transpose()?;
 
+        data_folder::restart::begin(&*server);
         lifecycle::begin(&(Arc::clone(&server) as _))
             .map_err(|error| format!("No thread to follow a primary: {error}"))?;
         workers.start(&server)?;
@@ -325,6 +328,7 @@ fn keep_data(server: &Arc<Server>) {
     }
     // One in the background would leave what it has written behind.
     server.durability.saves.give_up_running(save::GIVING_UP_MAX);
+    lifecycle::note_needs_sync(&**server);
 }
 
 /// What is due from time to time, until the end.
@@ -352,7 +356,7 @@ fn keep_running(
         if rounds.is_multiple_of(10) {
             report_work(server, supervisor, &mut shown);
             save::tick(&**server);
-            restart_snapshot::tick(&**server);
+            data_folder::tick(&**server);
             server.node.key_stats.tick(crate::system::clock::Instant::now());
             server.node.certificates.look(&server.node.config(), &server.listeners);
         }
@@ -362,6 +366,8 @@ fn keep_running(
             warning(&format!("A background thread cannot be started: {error}"));
         }
         lifecycle::tick(&**server);
+        data_folder::restart::tick(&**server, server.cluster.operators.any());
+        server.review_disk_stall();
         cluster::disk::review_marker(&**server);
         crate::node::reclaiming::tick(&server.node);
         crate::server::delayed_flush::tick(server);
@@ -451,15 +457,16 @@ fn has_data_files(config: &Config) -> bool {
 /// Fills the keyspace from the log or the snapshot, as configured, and lets the log be written on.
 fn load(server: &Arc<Server>) -> Result<(), String> {
     stretch(Passing::Load);
-    let loaded = match server.node.config().appendonly {
-        true => aof_load::start(&**server).map(Some),
-        false => save::load_at_start(&**server).map(|()| None),
+    let log = match data_folder::start(&**server)? {
+        wanted if server.node.config().appendonly => Some(aof_load::start(&**server, wanted)?),
+        Load::Snapshot => save::load_at_start(&**server).map(|()| None)?,
+        Load::Nothing | Load::Aof => None,
     };
-    loaded.and_then(|log| {
-        restart_snapshot::look(&**server);
-        aof::start(&(Arc::clone(server) as _), Arc::clone(&server.aof_lending), log)
-            .map_err(|error| format!("No thread for the log: {error}"))
-    })
+    // The cluster bus must know it from its first heartbeat on.
+    server.replication.state().differs = server.durability.folder.needs_sync();
+    server.configure_cluster();
+    aof::start(&(Arc::clone(server) as _), Arc::clone(&server.aof_lending), log)
+        .map_err(|error| format!("No thread for the log: {error}"))
 }
 
 /// The file with the process's number, removed at an orderly end.

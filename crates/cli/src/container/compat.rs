@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 
 use larder_server::config::RawConfig;
-use larder_server::durability::idle_aof;
+use larder_server::durability::data_folder;
 use larder_server::server::held_settings;
 
 use super::bitnami;
@@ -79,20 +79,12 @@ pub fn require_choice_of_aof(raw: &RawConfig) -> Result<(), String> {
     if !Environment::of_process().is_on(SWITCH) || raw.sets("appendonly") {
         return Ok(());
     }
-    // The server reports a wrong configuration, and a replica gets its data from the primary.
-    let Some(config) = raw.parse().ok().filter(|it| it.replicaof.is_none()) else { return Ok(()) };
-    let folder = Path::new(&config.dir);
-    let has_snapshot = folder.join(&config.dbfilename).exists();
-    // Stored settings may set the option.
-    let has_settings = folder.join(held_settings::start::file_of(&config)).exists();
-    if has_snapshot || has_settings || idle_aof::find(&config, folder).is_none() {
-        return Ok(());
+    // The server reports a wrong configuration, and stored settings may set the option.
+    let Ok(config) = raw.parse() else { return Ok(()) };
+    match Path::new(&config.dir).join(held_settings::start::file_of(&config)).exists() {
+        true => Ok(()),
+        false => data_folder::require_choice_of_aof(&config),
     }
-    Err(format!(
-        "The data in {} is only in an AOF, and the configuration does not turn the AOF on, so the server would start empty. Set \
-         appendonly yes to load that data, or appendonly no to start without it.",
-        config.dir
-    ))
 }
 
 /// In that tag, a process of root becomes the owner of `dir`, and that user gets the files in it. If root owns the folder, the

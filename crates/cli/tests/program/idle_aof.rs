@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use larder_testing::{Folder, Server, Setup, free_port, until};
 
-use crate::harness::{PROGRAM, larder, start_exactly};
+use crate::harness::{PROGRAM, larder, run, start_exactly};
 
 fn setup(folder: &Folder, aof: &str) -> Setup {
     larder().dir(folder).option("appendonly", aof)
@@ -75,6 +75,25 @@ fn a_snapshot_that_continues_the_aof_is_loaded_in_its_place() {
         assert!(server.log().contains("kept as appendonlydir.unloaded"), "{}", server.log());
         assert!(folder.path("appendonlydir.unloaded/appendonly.aof.manifest").exists());
     }
+    assert!(folder.path("appendonlydir.unloaded-2/appendonly.aof.manifest").exists());
+}
+
+#[test]
+fn an_ignored_aof_is_reported_and_survives_the_next_one() {
+    let folder = with_both_files("idle-aof-ignored");
+    fs::remove_file(folder.path("dump.rdb")).unwrap();
+    let server = setup(&folder, "no").start();
+    let status = run(&["cluster", "status", &server.address()]).stdout;
+    assert!(
+        String::from_utf8_lossy(&status)
+            .contains("has not loaded this data in its folder: appendonlydir.")
+    );
+    server.ask("CONFIG SET appendonly yes");
+    until("it is set aside", || server.field("unloaded_data") == "appendonlydir.unloaded");
+    let viewer = Folder::new("idle-aof-viewer");
+    fs::rename(folder.path("appendonlydir.unloaded"), viewer.path("appendonlydir")).unwrap();
+    assert_eq!(setup(&viewer, "yes").start().ask("GET k"), "old");
+    until("the finding ends", || server.field("unloaded_data") == "none");
 }
 
 #[test]

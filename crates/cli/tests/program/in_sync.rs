@@ -181,3 +181,48 @@ fn a_folder_in_use_or_with_other_files_is_not_discarded() {
     }
     assert!(crate::harness::run(&words).status.success() && !own.exists());
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_kill_of_all_nodes_loses_no_acknowledged_write() {
+    let mut cluster = shard(15_000);
+    let mut client = cluster[0].connect();
+    for _ in 0..100 {
+        sleep(Duration::from_millis(3));
+        client.ask("INCR orders");
+    }
+    cluster[0].kill().unwrap();
+    let alone = larder().dir(cluster[0].path("")).option("appendonly", "yes").start();
+    assert_eq!(alone.ask("GET orders"), "100");
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn an_orderly_restart_of_an_idle_shard_needs_no_full_sync_in_any_order() {
+    let mut cluster = shard(3000);
+    // Positions among the primary and its two replicas. Heartbeats flow between the stops.
+    for order in [[1, 0, 2], [0, 1, 2], [2, 1, 0]] {
+        let mut nodes = [0, 1, 2];
+        nodes.sort_by_key(|node| cluster[*node].field("role"));
+        (0..3).for_each(|node| _ = cluster[node].ask("CONFIG SET repl-ping-replica-period 1"));
+        for node in order.map(|position| nodes[position]) {
+            cluster[node].signal("TERM").unwrap();
+            cluster[node].wait().unwrap();
+            sleep(Duration::from_millis(1200));
+        }
+        (0..3).for_each(|node| cluster[node].launch_again().unwrap());
+        (0..3).for_each(|node| cluster[node].wait_until_serving().unwrap());
+        let is_linked =
+            |node: &usize| cluster[*node].ask("INFO replication").contains("master_link_status:up");
+        until("both replicas are back", || (0..3).filter(is_linked).count() == 2);
+        for node in 0..3 {
+            let found =
+                (cluster[node].figure("sync_full"), cluster[node].field("aof_diverged_copy"));
+            assert_eq!(found, (0, "none".to_owned()), "{order:?}");
+            assert_eq!(cluster[node].ask("DBSIZE"), 1);
+        }
+        until("the replicas are in sync", || {
+            (0..3).filter(|node| has_marker(&cluster[*node])).count() >= 2
+        });
+    }
+}

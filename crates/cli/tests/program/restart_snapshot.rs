@@ -3,8 +3,10 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use larder_testing::{Server, until};
+use larder_cluster::layout::TOOL_NAME_PREFIX;
+use larder_testing::{Folder, Server, until};
 
+use crate::harness::larder;
 use crate::harness::operated::Operated;
 
 /// Longer than the period at which a node looks at the file.
@@ -65,4 +67,64 @@ fn the_snapshots_of_users_and_of_save_points_stay() {
         crash(&mut by_hand);
         assert_eq!(read(&by_hand[0]), "old");
     }
+}
+
+#[test]
+fn the_first_reply_to_a_write_already_rules_old_values_out() {
+    let mut cluster = restarted("save \"\"");
+    write(&cluster[0], "new");
+    crash(&mut cluster);
+    assert_eq!(cluster[0].ask("DBSIZE"), 0);
+}
+
+#[test]
+fn another_server_never_deletes_the_file_and_its_owner_not_for_an_expiry() {
+    let mut cluster = restarted("save \"\"");
+    cluster[0].ask("SET short x PX 4000");
+    cluster.expect("shutdown @0 --yes", 0, &[]);
+    let copy = Folder::new("cold-backup");
+    std::fs::copy(cluster[0].path("dump.rdb"), copy.path("dump.rdb")).unwrap();
+    let viewer = larder().dir(&copy).option("save", "").start();
+    viewer.ask("SET k viewed");
+    cluster.nodes[0].start_again().unwrap();
+    until("the key has expired", || cluster[0].ask("EXISTS short") == 0);
+    sleep(TWO_TICKS);
+    assert!(copy.path("dump.rdb").exists() && has_snapshot(&cluster));
+}
+
+#[test]
+fn a_planned_restart_gives_the_users_snapshot_back() {
+    let mut cluster = restarted("save \"\"");
+    write(&cluster[0], "saved");
+    cluster[0].ask("SAVE");
+    let saved = std::fs::read(cluster[0].path("dump.rdb")).unwrap();
+    for value in ["carried", "carried again"] {
+        write(&cluster[0], value);
+        cluster.expect("shutdown @0 --yes", 0, &[]);
+        cluster.nodes[0].start_again().unwrap();
+        assert_eq!(read(&cluster[0]), value);
+    }
+    write(&cluster[0], "new");
+    assert_eq!(std::fs::read(cluster[0].path("dump.rdb")).unwrap(), saved);
+}
+
+#[test]
+fn a_restart_command_that_fails_leaves_no_old_values_and_one_that_is_slow_loses_no_write() {
+    let mut cluster = restarted("save \"\"");
+    let save_as_tool = |node: &Server| {
+        let mut tool = node.connect();
+        tool.pipeline([format!("CLIENT SETNAME {TOOL_NAME_PREFIX}test").as_str(), "SAVE"]);
+        tool
+    };
+    let tool = save_as_tool(&cluster[0]);
+    write(&cluster[0], "late");
+    cluster[0].signal("TERM").unwrap();
+    cluster.nodes[0].wait().unwrap();
+    drop(tool);
+    cluster.nodes[0].start_again().unwrap();
+    assert_eq!(read(&cluster[0]), "late");
+
+    drop(save_as_tool(&cluster[0]));
+    write(&cluster[0], "new");
+    until("the snapshot is deleted", || !has_snapshot(&cluster));
 }

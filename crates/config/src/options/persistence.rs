@@ -122,7 +122,7 @@ pub(super) static ROWS: &[Row] = &[
         "aof-rely-on-replicas",
         Kind::Bool,
         "no",
-        "With appendfsync everysec, replies do not wait for a slow fsync while a replica is in sync.",
+        "With appendfsync everysec, replies do not wait for a slow fsync or a stalled disk while a replica is in sync.",
     ),
     Row::new("aof-disable-auto-gc", Kind::Bool, "no", "Keeps the old AOF files after a rewrite."),
 ];

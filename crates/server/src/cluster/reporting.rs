@@ -91,6 +91,9 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
     };
     let is_replica = source.is_some();
     let ancestors = server.replication().state().history.ancestors();
+    let is_idle = is_replica && synced && !link_up;
+    let quiet_since =
+        is_idle.then(|| server.engine().changed.last_change()).flatten().map(|it| it.0);
     let aof = server.durability().aof.status();
     let reached = {
         let state = server.replication().state();
@@ -111,6 +114,7 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         offset,
         history: Some(history),
         ancestors,
+        quiet_since,
         loaded,
         written: cluster.written.load(Ordering::Relaxed),
         source,

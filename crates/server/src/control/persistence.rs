@@ -5,8 +5,8 @@ use larder_commands::rules::Rules;
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::durability::save;
 use crate::durability::save_state::SaveError;
-use crate::durability::{restart_snapshot, save};
 use crate::system::clock::now;
 
 const BASE: Draft = Command { ..Command::control(Group::Server) };
@@ -134,9 +134,9 @@ fn save_command(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandE
     let dirty = modifications(call);
     let server = call.runner.server;
     // `larder cluster` saves only before it restarts the node.
-    restart_snapshot::request(server, call.session.modes.operator.is_some());
+    server.durability.saves.set_for_restart(call.session.modes.operator.is_some());
     let saved = save::save_now(server, dirty);
-    restart_snapshot::request(server, false);
+    server.durability.saves.set_for_restart(false);
     saved.map_err(|error| match error {
         SaveError::Busy => CommandError::text("ERR Background save already in progress"),
         other => {

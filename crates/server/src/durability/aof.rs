@@ -13,6 +13,7 @@ mod reload;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use larder_cluster::replication::Offset;
@@ -23,7 +24,7 @@ use super::aof_lending::Lending;
 use super::aof_log::{Log, Trouble, wake_workers};
 use super::aof_state::Aof;
 use super::cut::{Cut, cut};
-use super::diverged;
+use super::data_folder::diverged;
 use super::fsync::{AWAITED_HANG_MS, Syncer};
 use super::gate::{Promise, Watermark};
 use super::host::DurabilityHost;
@@ -67,6 +68,7 @@ impl Aof {
             if status.on != on {
                 // A new log needs what happens from now on.
                 (status.on, status.begins) = (on, on);
+                self.is_turning_on.store(on, Ordering::Relaxed);
                 // A rewrite of the AOF that ends is not wanted any more.
                 status.scheduled &= on;
                 status.again &= on;
@@ -508,6 +510,8 @@ impl Writer {
             return;
         };
         let config = self.server.node().config();
+        // Only at the end are no writes under way, and no thread waits for this one in the exclusive section.
+        let point = ended.then(|| self.server.node().exclusively(|_| self.server.history_point()));
         let closing = self.server.durability().aof.closing.lock();
         if self.server.durability().gate.is_failing() {
             // The last chance.
@@ -515,6 +519,7 @@ impl Writer {
         }
         let ended = log.drain(&*self.server, &config, None).and_then(|()| {
             log.note_rest(&*self.server)?;
+            log.note_ancestry(point.flatten().and_then(|point| point.ancestry))?;
             log.sync(&*self.server)?;
             log.set.close().map_err(Trouble::Disk)
         });
@@ -559,6 +564,7 @@ impl Writer {
         });
         drop(wish);
         if begun {
+            self.server.durability().aof.is_turning_on.store(false, Ordering::Relaxed);
             // What was forced to disk before counts now.
             self.server.check_waits();
         }

@@ -3,6 +3,8 @@
 //! The AOF's thread lends its `Log` to the workers while it sleeps. A worker then writes the journal itself, once in each turn, which
 //! is much cheaper than waking the thread and waiting for it. While the thread needs the log, replies wait at the commit gate. A worker
 //! never waits for the thread, because that may need the exclusive section.
+//!
+//! A replica stands in for the file only while the disk *stalls*: from when a reply has waited for [`STALL_MS`], until a write is quick again.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -17,7 +19,9 @@ use crate::system::clock::{Instant, uptime_ms};
 
 /// A write that takes this long during an fsync shows that the file system makes writes wait for syncs.
 const STALL: Duration = Duration::from_millis(50);
-/// For so long after that, replies do not wait for writes during an fsync. Redis and Valkey never let them.
+/// The disk stalls once a reply has waited so long for the thread.
+const STALL_MS: i64 = 100;
+/// For so long after a write that has waited for an fsync, replies do not wait for writes during an fsync. Redis and Valkey never let them.
 const POSTPONING_MS: i64 = 60_000;
 
 /// The place where the workers find the log.
@@ -26,6 +30,9 @@ pub struct Lending {
     loan: Mutex<Loan>,
     /// A reply waits for the thread, which must therefore not pause.
     is_awaited: AtomicBool,
+    /// Since when the oldest of those replies has waited, by [`uptime_ms`]; 0 if none waits.
+    awaited_since: AtomicI64,
+    is_stalled: AtomicBool,
     /// By [`uptime_ms`].
     postpones_until: AtomicI64,
 }
@@ -47,10 +54,31 @@ impl Lending {
         } else if (copies.may_hand_over || !self.write_borrowed(server, goal))
             && !self.is_awaited.swap(true, Ordering::SeqCst)
         {
+            let _ = self.awaited_since.compare_exchange(
+                0,
+                uptime_ms().0.max(1),
+                Ordering::SeqCst,
+                Ordering::SeqCst,
+            );
             // The lock orders this call with the thread's look at the flag.
             drop(aof.wish.lock());
             aof.ring(server);
         }
+    }
+
+    /// Whether the disk stalls, so that a replica may stand in for it.
+    #[inline]
+    pub fn is_stalled(&self) -> bool {
+        self.is_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Looks whether a stall has begun. Returns whether the disk stalls.
+    pub fn review_stall(&self) -> bool {
+        let since = self.awaited_since.load(Ordering::SeqCst);
+        if since != 0 && uptime_ms().0 - since >= STALL_MS {
+            self.is_stalled.store(true, Ordering::Relaxed);
+        }
+        self.is_stalled()
     }
 
     /// Lets the workers have the log during `sleep`.
@@ -77,12 +105,18 @@ impl Lending {
         log: &mut Log,
         config: &Config,
     ) -> Result<(), Trouble> {
-        let begun = log.is_syncing().then(Instant::now);
+        let (begun, before, is_syncing) = (Instant::now(), log.position, log.is_syncing());
         log.drain(server, config, None)?;
         log.set.flush()?;
-        if begun.is_some_and(|begun| begun.elapsed() >= STALL) {
+        let is_slow = begun.elapsed() >= STALL;
+        if is_slow && is_syncing {
             self.postpones_until.store(uptime_ms().0 + POSTPONING_MS, Ordering::Relaxed);
         }
+        if !is_slow && log.position > before && self.is_stalled() {
+            self.is_stalled.store(false, Ordering::Relaxed);
+        }
+        self.awaited_since
+            .store(if self.is_awaited() { uptime_ms().0 } else { 0 }, Ordering::SeqCst);
         note_secured(server, log.position);
         Ok(())
     }
@@ -113,7 +147,7 @@ impl Lending {
 /// What a worker knows about the other copies of its writes.
 #[derive(Clone, Copy, Debug)]
 pub struct Copies {
-    /// How far the socket of a replica that stands in for the disk has taken the journal.
+    /// How far the socket of a replica that stands in for a stalled disk has taken the journal.
     pub relied_on: Offset,
     /// A replica would take over if the disk hung. The worker must then stay free for the handover.
     pub may_hand_over: bool,

@@ -1,21 +1,19 @@
-//! The start from an append-only file: finds it (an old single file too), repeats it, and hands it over to be written
+//! The start from an append-only file: repeats it, and hands it over to be written
 //! on. Where there is none yet, the first one begins with what `dbfilename` holds, or with nothing. It knows
 //! files; what commands do, `apply` knows.
 
-use std::fs;
 use std::io::{self, BufRead};
 use std::ops::Range;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use larder_cluster::layout::WorkKind;
-use larder_cluster::nodes_conf::NodesConf;
-use larder_cluster::replication::{Offset, Position, ReplicationId};
+use larder_cluster::replication::{Ancestry, Offset, Position, ReplicationId};
 use larder_persist::aof::load::{Loaded, Repeat, load as repeat_all};
 use larder_persist::aof::set::{LogSet, TEMPORARY};
 use larder_persist::aof::{Commands, Place};
 use larder_persist::disk::{Disk, DiskWriter};
+use larder_persist::folder::Load;
 use larder_persist::rdb::WriteError;
 use larder_protocol::ArgRange;
 use larder_store::DbIndex;
@@ -30,9 +28,8 @@ use super::journal::{Mode, OutOfReach, Reader};
 use super::point::Point;
 use super::rdb_file::{self, Due};
 use super::save_state::SaveError;
-use super::{databases, idle_aof, region_state, save};
+use super::{data_folder, databases, region_state, save};
 use crate::config::Config;
-use crate::config::folder::sync_folder;
 use crate::node::compression::Arrivals;
 use crate::node::long_work::Meter;
 use crate::system::clock::{Instant, now};
@@ -40,21 +37,25 @@ use crate::system::log::{escaped, notice, warning};
 use crate::system::writeback::Flushing;
 use crate::tier::Loading;
 
-/// Loads the AOF, or begins the first one.
+/// Loads the AOF, or begins the first one with what is to be loaded instead.
 ///
 /// # Errors
 /// Why the server must not start: which file breaks, where and why.
-pub fn start(server: &dyn DurabilityHost) -> Result<Started, String> {
+pub fn start(server: &dyn DurabilityHost, wanted: Load) -> Result<Started, String> {
     let config = server.node().config();
-    idle_aof::choose(server, &config)?;
-    adopt(&config)?;
     let (disk, set) = open(&config)?;
     let Some(mut set) = set else {
+        if wanted == Load::Snapshot {
+            notice("There is no append-only file yet: it begins with the data of the RDB file");
+            save::load_at_start(server)?;
+        }
         return first(server, &config, disk);
     };
     let (loaded, database) = load(server, &config, &set)?;
     let torn_place = || loaded.torn_place.as_ref().filter(|_| has_roster(&config));
-    let (reader, history) = join(server, loaded.place.as_ref().or_else(torn_place), database)?;
+    let ancestry = loaded.ancestry.as_deref().and_then(Ancestry::parse);
+    let (reader, history) =
+        join(server, loaded.place.as_ref().or_else(torn_place), ancestry, database)?;
     let mark = reader.position().0;
     let cut = loaded.cut.as_ref().map(|(name, len)| (name.as_str(), *len));
     // The stream that a replica goes on with selects no database first, and a file begins in the first.
@@ -71,12 +72,7 @@ pub fn start(server: &dyn DurabilityHost) -> Result<Started, String> {
 /// A node that does not know its position needs a full sync. Other servers do not keep the roster in
 /// nodes.conf, so the roster proves that the last process with these files was Larder.
 fn has_roster(config: &Config) -> bool {
-    let roster = || {
-        // The cluster bus reports a file that cannot be read.
-        let text = fs::read_to_string(&config.cluster_config_file).ok()?;
-        NodesConf::parse(&text).ok()??.roster
-    };
-    config.cluster_enabled && roster().is_some()
+    data_folder::nodes_conf(config).is_some_and(|conf| conf.roster.is_some())
 }
 
 /// Repeats the files of a log while workers answer that data is loading; returns the database that it ends in, too.
@@ -165,6 +161,7 @@ fn repeat_files(
 fn join(
     server: &dyn DurabilityHost,
     place: Option<&Place>,
+    ancestry: Option<Ancestry>,
     database: DbIndex,
 ) -> Result<(Reader, ReplicationId), String> {
     let position = place.and_then(|place| {
@@ -173,7 +170,7 @@ fn join(
     });
     server.node().exclusively(|_| {
         match position {
-            Some(position) => server.resume_history(Point { position, database }),
+            Some(position) => server.resume_history(Point::loaded(position, database, ancestry)),
             None if !server.engine().journal.is_active() => server.set_journal(Mode::Own, None),
             None => {}
         }
@@ -186,44 +183,12 @@ fn join(
     })
 }
 
-/// An old single file is moved into the folder, where it becomes the base.
-fn adopt(config: &Config) -> Result<(), String> {
-    let (name, folder) = (Path::new(&config.appendfilename), Path::new(&config.appenddirname));
-    let (manifest, there) =
-        (folder.join(format!("{}.manifest", config.appendfilename)), folder.join(name));
-    if !is_there(name)? || is_there(&manifest)? || is_there(&there)? {
-        return Ok(());
-    }
-    notice(&format!(
-        "Successfully found an old-style AOF: it is migrated into the {} directory",
-        config.appenddirname
-    ));
-    let moved = fs::create_dir_all(folder)
-        .and_then(|()| fs::rename(name, &there))
-        .and_then(|()| sync_folder(folder))
-        .and_then(|()| sync_folder(Path::new(".")));
-    moved.map_err(|error| format!("{} cannot be moved: {error}", name.display()))
-}
-
-/// Whether a file is there. A disk that does not say is no reason to begin with nothing.
-fn is_there(path: &Path) -> Result<bool, String> {
-    match fs::metadata(path) {
-        Ok(found) => Ok(found.is_file()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(format!("{}: {}", path.display(), reason_of(&error))),
-    }
-}
-
 /// The first start: nothing may be promised before a base and an increment are there.
 fn first(
     server: &dyn DurabilityHost,
     config: &Config,
     disk: FolderDisk,
 ) -> Result<Started, String> {
-    if is_there(Path::new(&config.dbfilename))? {
-        notice("There is no append-only file yet: it begins with the data of the RDB file");
-        save::load_at_start(server)?;
-    }
     let fail = |error: io::Error| format!("the first log cannot be made: {}", reason_of(&error));
     let mut set = LogSet::fresh(disk, &config.appendfilename, notes(config))
         .map_err(|error| error.to_string())?;
@@ -400,6 +365,9 @@ impl Repeat for Repeater<'_, '_, '_> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::path::Path;
+
     use larder_protocol::encode::encode_command;
 
     use super::*;
@@ -414,13 +382,13 @@ mod tests {
         // As it goes on from an RDB file that a replica saved.
         replica.set_journal(Mode::Follows, Some(Offset(100)));
         replica.node.engine.journal.append_raw(DbIndex(5), &[]);
-        let mut started = start(&replica).expect("a log");
+        let mut started = start(&replica, Load::Nothing).expect("a log");
         let mut command = Vec::new();
         encode_command(&mut command, &[b"SET".as_slice(), b"key", b"value"]);
         started.set.append(&command, 100 + command.len() as u64).expect("a disk");
         started.set.close().expect("a disk");
         let again = server_with(config.clone());
-        start(&again).expect("the same log");
+        start(&again, Load::Aof).expect("the same log");
         assert_eq!([0, 5].map(|db| again.node.engine.keyspace.len(DbIndex(db))), [0, 1]);
         fs::remove_dir_all(&config.appenddirname).expect("the log");
     }
@@ -435,13 +403,13 @@ mod tests {
         let replica = server_with(config.clone());
         replica.set_journal(Mode::Follows, Some(Offset(100)));
         replica.node.engine.journal.append_raw(DbIndex(5), &[]);
-        let mut started = start(&replica).expect("a log");
+        let mut started = start(&replica, Load::Nothing).expect("a log");
         started.set.place(&"1".repeat(40), 100).expect("a disk");
         started.set.close().expect("a disk");
         // What has sums is not gone on with.
         config.aof_checksum_enabled = false;
         let again = server_with(config.clone());
-        let mut started = start(&again).expect("the same log");
+        let mut started = start(&again, Load::Aof).expect("the same log");
         started.set.close().expect("a disk");
         let files = started.set.files().expect("names");
         let last = files.last().expect("an increment");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use larder_base::time::Millis;
-use larder_cluster::replication::{Offset, ReplicationId};
+use larder_cluster::replication::{Ancestry, Offset, Position, ReplicationId};
 use larder_persist::aof::set::{LogSet, RunningSync};
 use larder_persist::aof::timestamp_line;
 
@@ -124,7 +124,7 @@ impl Log {
             for part in &parts {
                 for (bytes, end) in pieces(part, &marks, to) {
                     if !bytes.is_empty() {
-                        self.note_place(&marks)?;
+                        self.note_place(server, &marks)?;
                     }
                     self.gap |= end.since(self.position) != bytes.len() as u64;
                     self.set.append(bytes, end.0)?;
@@ -141,19 +141,27 @@ impl Log {
 
     /// Says where in which history the AOF is, unless the last note and what follows it do: a replica that starts from
     /// it goes on from there, and those who follow a primary may, too.
-    fn note_place(&mut self, marks: &Marks) -> io::Result<()> {
+    fn note_place(&mut self, server: &dyn DurabilityHost, marks: &Marks) -> io::Result<()> {
         let Some(id) = marks.name_at(self.position) else { return Ok(()) };
         if self.told != Some(id) || self.gap {
             self.set.place(id.as_str(), self.position.0)?;
+            if self.told != Some(id) {
+                self.note_ancestry(server.ancestry_at(Position { id, offset: self.position }))?;
+            }
             (self.told, self.gap) = (Some(id), false);
         }
         Ok(())
     }
 
+    /// Records the past of the history, if there is something to say.
+    pub(super) fn note_ancestry(&mut self, ancestry: Option<Ancestry>) -> io::Result<()> {
+        ancestry.map_or(Ok(()), |it| self.set.ancestry(&it.to_string(), self.position.0))
+    }
+
     /// Says so at an end, or in a pause that may be one.
     pub(super) fn note_rest(&mut self, server: &dyn DurabilityHost) -> Result<(), Trouble> {
         let marks = self.reader.marks(&server.engine().journal, self.position)?;
-        Ok(self.note_place(&marks)?)
+        Ok(self.note_place(server, &marks)?)
     }
 
     /// Writes the replication position into an increment that has none yet. A base does not record it, so this must precede

@@ -1,9 +1,10 @@
 //! The state of the AOF that its thread shares with the rest of the server. `aof` runs the thread.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
+use larder_persist::folder::Lineage;
 use parking_lot::{Condvar, Mutex};
 
 use super::fsync::SyncTimes;
@@ -84,9 +85,11 @@ pub struct Aof {
     pub(super) status: Mutex<Status>,
     pub(super) thread: Mutex<Option<JoinHandle<()>>>,
     /// While the AOF is off: the count of changes from which on the data has writes that its files lack.
-    pub(super) outdated_from: AtomicU64,
+    outdated_from: AtomicU64,
     /// While the AOF is off: the data has grown out of that in its files.
-    pub(super) is_continued: AtomicBool,
+    is_continued: AtomicBool,
+    /// The AOF has been turned on, but its files are still those from before.
+    pub(super) is_turning_on: AtomicBool,
     /// Held from the last write that the AOF takes until its files have stopped changing. Its holder waits only for the disk.
     pub(super) closing: Mutex<()>,
 }
@@ -120,6 +123,7 @@ impl Default for Aof {
             thread: Mutex::default(),
             outdated_from: AtomicU64::new(1),
             is_continued: AtomicBool::new(false),
+            is_turning_on: AtomicBool::new(false),
             closing: Mutex::default(),
         }
     }
@@ -129,6 +133,36 @@ impl Aof {
     /// How it stands.
     pub fn status(&self) -> Status {
         self.status.lock().clone()
+    }
+
+    /// The AOF has the first `changes` of this process, if it has a base. Call it before anything that may turn the AOF off.
+    pub fn note_last_change(&self, changes: u64) {
+        if !self.is_turning_on.load(Ordering::Relaxed) {
+            let from = if self.status().begins { 0 } else { changes + 1 };
+            self.outdated_from.store(from, Ordering::Relaxed);
+            self.is_continued.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// The data that the start loads has writes which the AOF in the folder lacks, if there is a `lineage`.
+    pub(super) fn inherit(&self, lineage: Option<Lineage>) {
+        self.outdated_from.store(lineage.map_or(1, |_| 0), Ordering::Relaxed);
+        self.is_continued.store(lineage == Some(Lineage::Continues), Ordering::Relaxed);
+    }
+
+    /// Whether the data after so many changes has writes that an AOF in the folder would lack.
+    pub(super) fn is_outdated(&self, appendonly: bool, changes: u64) -> bool {
+        (!appendonly || self.is_turning_on.load(Ordering::Relaxed))
+            && changes >= self.outdated_from.load(Ordering::Relaxed)
+    }
+
+    /// How such data relates to that AOF.
+    pub(super) fn lineage(&self) -> Lineage {
+        if self.is_continued.load(Ordering::Relaxed) {
+            Lineage::Continues
+        } else {
+            Lineage::Diverges
+        }
     }
 
     /// The journal starts again. The files on disk hold another history, so the AOF must start again too.

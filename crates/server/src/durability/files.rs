@@ -1,5 +1,5 @@
-//! The real disk behind the seam of `persist`: files in the folder of the data (`dir`). The only place of the
-//! durable parts that opens, writes, renames or deletes a file. It knows no format.
+//! The real disk behind the seam of `persist`: files in the folder of the data (`dir`). It is the only module
+//! that renames or deletes a data file, which `cargo xtask tidy` checks. It knows no format.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use crate::config::folder::sync_folder;
 use larder_base::sort::CompactSort;
-use larder_persist::disk::{Disk, DiskWriter};
+use larder_persist::disk::{Disk, DiskWriter, Entry, Tree};
+use rustix::fs::{FlockOperation, flock};
 
 /// What is written to see whether there is room.
 const TRIAL_BYTES: usize = 64 << 10;
@@ -28,14 +29,112 @@ pub struct FolderFile {
     pub(super) file: File,
 }
 
+/// A file under a temporary name. Dropping it deletes the file, unless that has been renamed.
+#[derive(Debug)]
+pub struct Temporary {
+    file: File,
+    disk: FolderDisk,
+    name: String,
+}
+
+impl Temporary {
+    /// Makes an empty file in a folder. While it is open no other server takes it for a leftover, not even one in another container,
+    /// which cannot see this process.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn create(folder: &str, name: String) -> io::Result<Temporary> {
+        let disk = FolderDisk::at(Path::new(folder));
+        let mut options = File::options();
+        let file =
+            options.read(true).write(true).create(true).truncate(true).open(disk.path(&name)?)?;
+        // Some file systems have no locks.
+        let _ = lock(&file);
+        Ok(Temporary { file, disk, name })
+    }
+
+    /// The open file.
+    pub fn file(&self) -> &File {
+        &self.file
+    }
+
+    /// Its name in its folder.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Opens it once more, to be read from its beginning.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn open(&self) -> io::Result<File> {
+        self.disk.read(&self.name)
+    }
+
+    /// Makes its contents last.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn sync(&self) -> io::Result<()> {
+        self.file.sync_all()
+    }
+
+    /// Moves it into another folder, under another temporary name.
+    ///
+    /// # Errors
+    /// Those of the file system.
+    pub fn move_to(&self, folder: &str, name: String) -> io::Result<Temporary> {
+        let (file, disk) = (self.file.try_clone()?, FolderDisk::at(Path::new(folder)));
+        self.disk.move_to(&self.name, &disk, &name)?;
+        Ok(Temporary { file, disk, name })
+    }
+
+    /// One whose writes fail, as on a full disk.
+    #[cfg(test)]
+    pub fn full() -> Temporary {
+        let file = File::options().write(true).open("/dev/full").expect("a device");
+        Temporary { file, disk: FolderDisk::at(Path::new(".")), name: "test-no-file".to_owned() }
+    }
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        // It may have another name by now.
+        let _ = self.disk.remove(&self.name);
+    }
+}
+
+/// Takes the lock by which the writer of a temporary file shows that it lives.
+pub(super) fn lock(file: &File) -> rustix::io::Result<()> {
+    flock(file, FlockOperation::NonBlockingLockExclusive)
+}
+
+/// Runs work that may take its name from a file.
+fn unlinking(path: &Path, work: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    let is_large = fs::metadata(path).is_ok_and(|it| it.len() >= LARGE_BYTES);
+    let open = is_large.then(|| File::open(path));
+    work()?;
+    if let Some(Ok(file)) = open {
+        // Closing it frees its blocks. For gigabytes that takes seconds, in which the AOF's disk would seem to hang. If
+        // no thread can be had, the file is closed here.
+        let _ = crate::system::threads::spawn("unlink", move || drop(file));
+    }
+    Ok(())
+}
+
 impl FolderDisk {
+    /// The disk that is this folder, which need not exist.
+    pub fn at(folder: &Path) -> FolderDisk {
+        FolderDisk { folder: folder.to_path_buf() }
+    }
+
     /// The disk that is this folder; made if it is not there.
     ///
     /// # Errors
     /// If the folder can neither be found nor made.
     pub fn new(folder: &Path) -> io::Result<FolderDisk> {
         fs::create_dir_all(folder)?;
-        Ok(FolderDisk { folder: folder.to_path_buf() })
+        Ok(FolderDisk::at(folder))
     }
 
     /// Whether the disk takes anything: a small file of this name is forced to it, and deleted.
@@ -82,20 +181,12 @@ impl Disk for FolderDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.path(from)?, self.path(to)?)
+        self.move_to(from, self, to)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let path = self.path(name)?;
-        let is_large = fs::metadata(&path).is_ok_and(|it| it.len() >= LARGE_BYTES);
-        let open = is_large.then(|| File::open(&path));
-        fs::remove_file(path)?;
-        if let Some(Ok(file)) = open {
-            // Closing it frees its blocks. For gigabytes that takes seconds, in which the AOF's disk would seem to hang. If
-            // no thread can be had, the file is closed here.
-            let _ = crate::system::threads::spawn("unlink", move || drop(file));
-        }
-        Ok(())
+        unlinking(&path, || fs::remove_file(&path))
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -115,6 +206,41 @@ impl Disk for FolderDisk {
 
     fn sync_folder(&self) -> io::Result<()> {
         sync_folder(&self.folder)
+    }
+}
+
+impl Tree for FolderDisk {
+    fn entry(&self, name: &str) -> io::Result<Option<Entry>> {
+        use io::ErrorKind::{NotADirectory, NotFound};
+        let Ok(path) = self.path(name) else { return Ok(None) };
+        match fs::metadata(&path) {
+            Ok(found) if !found.is_dir() => Ok(Some(Entry::File)),
+            Ok(_) if path.is_symlink() => Ok(Some(Entry::LinkedFolder)),
+            Ok(_) => Ok(Some(Entry::Folder)),
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn subfolder(&self, name: &str) -> FolderDisk {
+        FolderDisk { folder: self.folder.join(name) }
+    }
+
+    fn create_folder(&self, name: &str) -> io::Result<()> {
+        fs::create_dir_all(self.path(name)?)
+    }
+
+    fn remove_folder(&self, name: &str) -> io::Result<()> {
+        self.entry(name)?.map_or(Ok(()), |_| fs::remove_dir_all(self.path(name)?))
+    }
+
+    fn move_to(&self, name: &str, target: &FolderDisk, new_name: &str) -> io::Result<()> {
+        let (from, to) = (self.path(name)?, target.path(new_name)?);
+        unlinking(&to, || fs::rename(from, &to))
+    }
+
+    fn link_into(&self, name: &str, target: &FolderDisk) -> io::Result<()> {
+        fs::hard_link(self.path(name)?, target.path(name)?)
     }
 }
 

@@ -1,12 +1,13 @@
 //! The state of the durability runtime, and all that the runtime needs from the layers above it.
 
 use larder_cluster::membership::CommandError;
-use larder_cluster::replication::{Offset, ReplicationId};
+use larder_cluster::replication::{Ancestry, Offset, Position, ReplicationId};
 use larder_commands::Args;
 use larder_engine::journal::{Journal, Mode};
 use larder_engine::restrictions::Restrictions;
 
 use super::aof_state::{Aof, LAG_BYTES_MAX};
+use super::data_folder::DataFolder;
 use super::gate::CommitGate;
 use super::last_backup::LastBackup;
 use super::point::Point;
@@ -20,6 +21,8 @@ use crate::system::clock::now;
 pub struct Durability {
     /// How saving to disk stands.
     pub saves: Saves,
+    /// What is known about the files.
+    pub folder: DataFolder,
     /// When the last backup was taken.
     pub last_backup: LastBackup,
     /// How far the loading is.
@@ -35,6 +38,7 @@ impl Durability {
     pub fn new(restrictions: &Restrictions) -> Durability {
         Durability {
             saves: Saves::new(now().0 / 1000, restrictions.clone()),
+            folder: DataFolder::default(),
             last_backup: LastBackup::default(),
             load_progress: Progress::default(),
             aof: Aof::default(),
@@ -89,6 +93,12 @@ pub trait DurabilityHost: SearchHost {
 
     /// The point of the replication history that the data is at. Only in the exclusive section.
     fn history_point(&self) -> Option<Point>;
+
+    /// The ancestors of a position in the present history, if this is a cluster node and there are any.
+    fn ancestry_at(&self, position: Position) -> Option<Ancestry>;
+
+    /// The ID of this cluster node.
+    fn node_id(&self) -> Option<String>;
 
     /// The loaded data is at this point of a history. Only in the exclusive section.
     fn resume_history(&self, point: Point);

@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::{fs, io};
 
 use larder_base::number;
+use larder_persist::disk::Disk;
 use parking_lot::Mutex;
 
+use super::files::FolderDisk;
 use crate::config::folder::{Draft, SHARED};
 use crate::system::log::warning;
 
@@ -60,7 +62,7 @@ impl LastBackup {
         let _writing = self.writing.lock();
         let name = file_name(dbfilename);
         if self.at_s.swap(0, Ordering::Relaxed) != 0
-            && let Err(error) = fs::remove_file(&name)
+            && let Err(error) = FolderDisk::at(Path::new(".")).remove(&name)
         {
             warning(&format!("Can't delete {name}: {error}"));
         }

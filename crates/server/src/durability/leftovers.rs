@@ -1,43 +1,24 @@
 //! What killed servers left of the snapshots that they were writing or receiving: whole copies of the data, in the end a
 //! full disk. It knows the names of such files, not what is in them.
 
-use std::fs::{self, File};
-use std::io;
 use std::path::Path;
 
 use larder_base::number;
-use rustix::fs::{FlockOperation, flock};
+use larder_persist::disk::Disk;
 use rustix::io::Errno;
 use rustix::process::{Pid, getpid, test_kill_process};
 
-use super::leftovers;
+use super::files::{FolderDisk, Temporary, lock};
 use crate::system::log::{notice, warning};
-
-/// Makes such a file. As long as it is open no other server removes it, not even one in another container, which cannot see
-/// this process.
-///
-/// # Errors
-/// Those of the file system.
-pub fn create(path: &Path) -> io::Result<File> {
-    let file = File::create(path)?;
-    // Some file systems have no locks.
-    let _ = lock(&file);
-    Ok(file)
-}
-
-fn lock(file: &File) -> rustix::io::Result<()> {
-    flock(file, FlockOperation::NonBlockingLockExclusive)
-}
 
 /// Removes them; to be called before this server writes any. `data` is the file with the data, whatever its name.
 pub fn remove(folder: &Path, data: &str) {
     let is_left = |name: &str| name != data && writer(name).is_some_and(has_ended);
-    let files = fs::read_dir(folder).into_iter().flatten().flatten();
-    let left = files.filter(|file| {
-        file.file_name().to_str().is_some_and(is_left)
-            && File::open(file.path()).is_ok_and(|file| lock(&file).is_ok())
-    });
-    let count = left.filter(|file| fs::remove_file(file.path()).is_ok()).count();
+    let disk = FolderDisk::at(folder);
+    let names = disk.list().unwrap_or_default().into_iter();
+    let left =
+        names.filter(|name| is_left(name) && disk.read(name).is_ok_and(|file| lock(&file).is_ok()));
+    let count = left.filter(|name| disk.remove(name).is_ok()).count();
     if count > 0 {
         notice(&format!("Unfinished snapshots of killed servers removed: {count}"));
     }
@@ -63,16 +44,15 @@ fn has_ended(pid: Pid) -> bool {
 /// Says whether files can be written in the present folder, which is `dir`: else it would come to light when the data are
 /// to be saved, perhaps at the end.
 pub fn warn_unless_writable(dir: &str) {
-    let name = format!("temp-{}.rdb", std::process::id());
-    let path = Path::new(&name);
-    let tried = leftovers::create(path).and_then(|_| std::fs::remove_file(path));
-    if let Err(error) = tried {
+    if let Err(error) = Temporary::create(".", format!("temp-{}.rdb", std::process::id())) {
         warning(&format!("WARNING: data can't be saved: no file can be written in {dir}: {error}"));
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -104,12 +84,12 @@ mod tests {
         for name in left.iter().chain(&kept) {
             fs::write(folder.join(name), "").unwrap();
         }
-        let written = create(&folder.join(&kept[0])).unwrap();
+        let written = Temporary::create(folder.to_str().unwrap(), kept[0].clone()).unwrap();
         remove(&folder, "temp-2147483646.rdb");
-        drop(written);
         let files = fs::read_dir(&folder).unwrap();
         let mut names: Vec<_> =
             files.map(|file| file.unwrap().file_name().into_string().unwrap()).collect();
+        drop(written);
         fs::remove_dir_all(&folder).unwrap();
         names.sort();
         kept.sort();

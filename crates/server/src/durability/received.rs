@@ -3,10 +3,8 @@
 //! A full snapshot becomes the base, which saves a rewrite. Changed keys become an increment of the old AOF. Other programs cannot
 //! read such an increment, so a rewrite replaces it in the background. Where neither works, the AOF waits for a rewrite.
 
-use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use larder_cluster::replication::{Offset, ReplicationId};
@@ -14,18 +12,15 @@ use larder_persist::aof::set::{LogSet, TEMPORARY};
 use larder_store::DbIndex;
 
 use super::aof_files::{Started, reason_of, select};
-use super::files::FolderDisk;
+use super::files::{FolderDisk, Temporary};
 use super::journal::Reader;
-use super::leftovers;
 use crate::config::Config;
 use crate::system::log::warning;
 use crate::system::writeback;
 
 /// A snapshot in the AOF's folder. It is deleted unless the AOF adopts it.
 pub struct SnapshotFile {
-    file: File,
-    folder: PathBuf,
-    name: String,
+    file: Temporary,
     len: u64,
 }
 
@@ -46,54 +41,43 @@ pub struct Received {
 impl SnapshotFile {
     /// An empty file for a snapshot that is loaded as it arrives. `None` if the AOF would not adopt it.
     pub fn create(config: &Config) -> Option<SnapshotFile> {
-        let (folder, name) = place(config)?;
-        let file = leftovers::create(&folder.join(&name)).inspect_err(give_up).ok()?;
-        Some(SnapshotFile { file, folder, name, len: 0 })
+        let file = Temporary::create(&config.appenddirname, name(config)?);
+        Some(SnapshotFile { file: file.inspect_err(give_up).ok()?, len: 0 })
     }
 
-    /// Moves a complete snapshot into the AOF's folder, and syncs it. `None` if the AOF cannot adopt it.
-    pub fn take(config: &Config, path: &Path) -> Option<SnapshotFile> {
-        let (folder, name) = place(config)?;
-        let moved = File::open(path).and_then(|file| {
-            let len = file.metadata()?.len();
-            std::fs::rename(path, folder.join(&name))?;
-            Ok(SnapshotFile { file, folder, name, len })
-        });
-        moved.inspect_err(give_up).ok()?.finish()
+    /// Moves a complete snapshot of this length into the AOF's folder, and syncs it. `None` if the AOF cannot adopt it.
+    pub fn take(config: &Config, received: &Temporary, len: u64) -> Option<SnapshotFile> {
+        let file = received.move_to(&config.appenddirname, name(config)?);
+        SnapshotFile { file: file.inspect_err(give_up).ok()?, len }.finish()
     }
 
     /// `None` if the disk fails. The sync goes on without the file then.
     pub fn append(mut self, bytes: &[u8]) -> Option<SnapshotFile> {
         let range = self.len..self.len + bytes.len() as u64;
         self.len = range.end;
-        let written =
-            self.file.write_all(bytes).and_then(|()| writeback::keep_up(&self.file, range));
+        let mut file = self.file.file();
+        let written = file.write_all(bytes).and_then(|()| writeback::keep_up(file, range));
         written.inspect_err(give_up).ok().map(|()| self)
     }
 
     /// Syncs the file. `None` if that fails, or if a start would not recognise it as a snapshot.
     pub fn finish(self) -> Option<SnapshotFile> {
         let mut first = [0];
-        let read =
-            File::open(self.folder.join(&self.name)).and_then(|it| it.read_exact_at(&mut first, 0));
-        read.and_then(|()| self.file.sync_data()).inspect_err(give_up).ok()?;
+        let file = self.file.file();
+        file.read_exact_at(&mut first, 0)
+            .and_then(|()| file.sync_data())
+            .inspect_err(give_up)
+            .ok()?;
         matches!(first, [b'R' | b'V']).then_some(self)
     }
 }
 
-impl Drop for SnapshotFile {
-    fn drop(&mut self) {
-        // An adopted file has another name by now.
-        let _ = std::fs::remove_file(self.folder.join(&self.name));
-    }
-}
-
 /// Each file gets a name of its own, because the thread may still hold that of the last sync.
-fn place(config: &Config) -> Option<(PathBuf, String)> {
+fn name(config: &Config) -> Option<String> {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let name = format!("{TEMPORARY}sync-{}.rdb", COUNT.fetch_add(1, Ordering::Relaxed));
     let is_wanted = config.appendonly && config.aof_use_rdb_preamble;
-    is_wanted.then(|| (PathBuf::from(&config.appenddirname), name))
+    is_wanted.then_some(name)
 }
 
 pub(super) fn give_up(error: &io::Error) {
@@ -107,12 +91,13 @@ impl Received {
     /// Names the snapshot and a new increment in the manifest, in one step. A start finds either the old data or the new.
     pub(super) fn install(&self, set: &mut LogSet<FolderDisk>) -> io::Result<()> {
         let (mark, first) = (self.reader.position().0, select(Some(self.database)));
-        let changes = self.changes_since.map(|_| set.name_changes(&self.file.name)).transpose()?;
+        let changes =
+            self.changes_since.map(|_| set.name_changes(self.file.file.name())).transpose()?;
         set.begin_anew(mark, &first)?;
         set.place(self.history.as_str(), mark)?;
         match changes {
             Some(changes) => set.install_changes(changes),
-            None => set.install_base(&self.file.name, true, set.increment()),
+            None => set.install_base(self.file.file.name(), true, set.increment()),
         }
     }
 

@@ -13,7 +13,7 @@ use larder_persist::rdb::WriteError;
 use larder_store::snapshot::Snapshot;
 use parking_lot::Mutex;
 
-use super::aof_files::{notes, open, reason_of};
+use super::aof_files::{open_to_replace, reason_of};
 use super::aof_log::Log;
 use super::files::{FolderDisk, FolderFile};
 use super::host::DurabilityHost;
@@ -136,13 +136,7 @@ pub(super) fn spawn(
 
 /// A rewrite where no log is written: the result is a base and nothing more.
 pub(super) fn alone(server: &Arc<dyn DurabilityHost>) -> Option<Rewrite> {
-    let config = server.node().config();
-    let set = open(&config).and_then(|(disk, set)| match set {
-        Some(set) => Ok(set),
-        None => LogSet::fresh(disk, &config.appendfilename, notes(&config))
-            .map_err(|error| error.to_string()),
-    });
-    let set = match set {
+    let set = match open_to_replace(&**server) {
         Ok(set) => set,
         Err(reason) => {
             warning(&format!("Can't rewrite the append only file: {reason}"));

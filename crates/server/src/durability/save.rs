@@ -2,7 +2,7 @@
 //! new file is written beside the old one, forced to disk, and takes its name; a failure leaves the old one.
 //! It knows files; what is in them, `rdb_file` knows.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,18 +13,19 @@ use std::time::Duration;
 use larder_cluster::layout::WorkKind;
 use larder_engine::restrictions::Restriction;
 use larder_persist::aof::halves;
+use larder_persist::folder::restart_mark;
 use larder_persist::rdb::WriteError;
 use larder_regions::{Origin, Settings};
 use larder_store::DbIndex;
 use larder_store::snapshot::{self, Snapshot};
 
+use super::files::Temporary;
 use super::host::DurabilityHost;
 use super::point::Point;
 use super::rdb_file::{self, Due, Loaded};
 use super::save_state::{Job, Picture, SaveError};
-use super::{cut, idle_aof, leftovers, restart_snapshot};
+use super::{cut, data_folder};
 use crate::config::Config;
-use crate::config::folder::sync_folder;
 use crate::system::clock::{Instant, now};
 use crate::system::log::{notice, warning};
 use crate::system::supervisor::Supervisor;
@@ -32,17 +33,14 @@ use crate::system::thread_priority::{self, Share};
 use crate::system::threads;
 use crate::system::writeback::Flushing;
 
-/// Where the file is.
-fn path(config: &Config) -> PathBuf {
-    PathBuf::from(&config.dbfilename)
-}
-
 /// A picture of this moment. Only in the exclusive section.
 fn picture(server: &dyn DurabilityHost, dirty: u64) -> Result<Picture, SaveError> {
     let snapshot = cut::whole(server.node()).map_err(|snapshot::Busy| SaveError::Busy)?;
-    let outdates_aof = idle_aof::is_outdated(server, dirty);
-    let restart_note = restart_snapshot::note(server);
-    Ok(Picture { snapshot, point: server.history_point(), outdates_aof, restart_note })
+    let (config, saves) = (server.node().config(), &server.durability().saves);
+    let outdates_aof = server.durability().aof.is_outdated(config.appendonly, dirty);
+    let is_for_restart = saves.is_for_restart.load(Ordering::Relaxed) && config.save.is_empty();
+    let restart_owner = server.node_id().filter(|_| is_for_restart);
+    Ok(Picture { snapshot, point: server.history_point(), outdates_aof, restart_owner })
 }
 
 /// Begins a save in the background. Only in the exclusive section.
@@ -265,30 +263,18 @@ fn save(
     server: &dyn DurabilityHost,
     picture: Picture,
 ) -> (Result<(), SaveError>, Option<Snapshot>) {
-    let Picture { mut snapshot, point, outdates_aof, restart_note } = picture;
-    let config = server.node().config();
-    let target = path(&config);
-    let temporary = PathBuf::from(format!("temp-{}.rdb", std::process::id()));
-    let mut named: Vec<_> = point.iter().flat_map(Point::notes).chain(restart_note).collect();
+    let Picture { mut snapshot, point, outdates_aof, restart_owner } = picture;
+    let (config, owner) = (server.node().config(), restart_owner.as_deref());
+    let mut named: Vec<_> =
+        point.iter().flat_map(Point::notes).chain(owner.map(restart_mark)).collect();
     if outdates_aof {
-        named.extend(idle_aof::note(server, &config));
+        named.extend(data_folder::outdated_aof_note(server, &config));
     }
-    let result = write(server, &config, &temporary, &mut snapshot, &named);
-    let rest = result.is_err().then_some(snapshot);
+    let written = write(server, &config, &mut snapshot, &named);
+    let rest = written.is_err().then_some(snapshot);
     let is_unwanted = || server.durability().saves.cancelled.load(Ordering::Acquire);
-    let result = result.and_then(|()| {
-        if is_unwanted() {
-            return Err(SaveError::GivenUp);
-        }
-        restart_snapshot::replace(server, &temporary, &target)?;
-        let folder = target.parent().filter(|folder| !folder.as_os_str().is_empty());
-        sync_folder(folder.unwrap_or(Path::new(".")))?;
-        Ok(())
-    });
-    if result.is_err() {
-        // It may not be there; the first error is the one to report.
-        drop(fs::remove_file(&temporary));
-    }
+    let result =
+        written.and_then(|file| Ok(data_folder::saved(server, &file, owner, &is_unwanted)?));
     if let Err(error) = &result {
         // From now on in a version that has them.
         server.durability().saves.note_failure(error);
@@ -299,12 +285,11 @@ fn save(
 fn write(
     server: &dyn DurabilityHost,
     config: &Config,
-    path: &Path,
     snapshot: &mut Snapshot,
     named: &[(&'static str, String)],
-) -> Result<(), SaveError> {
-    let file = leftovers::create(path)?;
-    let mut sink = Flushing::new(&file, config.rdb_save_incremental_fsync);
+) -> Result<Temporary, SaveError> {
+    let file = Temporary::create(".", format!("temp-{}.rdb", std::process::id()))?;
+    let mut sink = Flushing::new(file.file(), config.rdb_save_incremental_fsync);
     let meter = server.node().long_work.begin(WorkKind::Save);
     let mut told = Instant::now();
     let mut notes = vec![("aof-base", "0")];
@@ -327,8 +312,8 @@ fn write(
             false => Ok(()),
         }
     })?;
-    file.sync_all()?;
-    Ok(())
+    file.sync()?;
+    Ok(file)
 }
 
 /// Reads the file back, as after a restart: saves first if `saves`, and empties the databases first if `empties`.
@@ -366,9 +351,6 @@ pub fn reload(
 /// # Errors
 /// As `load`.
 pub fn load_at_start(server: &dyn DurabilityHost) -> Result<(), String> {
-    if !server.node().config().appendonly {
-        idle_aof::pass_over(server);
-    }
     // What is due, the primary says.
     let follows = server.node().config().replicaof.is_some();
     let loaded = load(server, if follows { Due::Keep } else { Due::Tell })?;
@@ -393,7 +375,7 @@ pub fn load_at_start(server: &dyn DurabilityHost) -> Result<(), String> {
 /// Why the file is refused, and where; or that it cannot be read.
 fn load(server: &dyn DurabilityHost, due: Due) -> Result<Option<Loaded>, String> {
     let config = server.node().config();
-    let path = path(&config);
+    let path = PathBuf::from(&config.dbfilename);
     let file = match File::open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

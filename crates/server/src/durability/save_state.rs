@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
-use larder_cluster::replication::Offset;
 use larder_engine::restrictions::{Restriction, Restrictions};
 use larder_persist::rdb::{Version, WriteError};
 use larder_store::snapshot::Snapshot;
@@ -43,23 +42,12 @@ pub struct Saves {
     pub(super) ended_at: AtomicU64,
     /// Keys loaded at the start, and keys that had expired by then.
     pub(super) loaded: [AtomicUsize; 2],
-    /// The snapshot that only carries the data across a restart.
-    pub for_restart: RestartSnapshot,
+    /// The snapshots that begin now only carry the data across a planned restart.
+    pub(super) is_for_restart: AtomicBool,
     /// The start has loaded the snapshot file.
     pub began_from_snapshot: AtomicBool,
     /// Where that file came from, if it was the backup of a region.
     pub backup_origin: std::sync::OnceLock<larder_regions::Origin>,
-}
-
-/// The count of changes and the journal's end. A full sync moves only the second.
-pub(super) type Position = (u64, Offset);
-
-/// The state of `restart_snapshot`.
-#[derive(Debug, Default)]
-pub struct RestartSnapshot {
-    pub(super) is_requested: AtomicBool,
-    /// The position of the data after the start, while the file is marked. The lock is held while the file is replaced or deleted.
-    pub(super) found_at: Mutex<Option<Position>>,
 }
 
 /// What became of the last save, and when.
@@ -107,7 +95,7 @@ impl Saves {
             at_end: AtomicBool::new(false),
             ended_at: AtomicU64::new(u64::MAX),
             loaded: [AtomicUsize::new(0), AtomicUsize::new(0)],
-            for_restart: RestartSnapshot::default(),
+            is_for_restart: AtomicBool::new(false),
             began_from_snapshot: AtomicBool::new(false),
             backup_origin: std::sync::OnceLock::new(),
         }
@@ -117,6 +105,21 @@ impl Saves {
     pub fn loaded(&self) -> [usize; 2] {
         let [keys, expired] = &self.loaded;
         [keys.load(Ordering::Relaxed), expired.load(Ordering::Relaxed)]
+    }
+
+    /// Says whether the snapshots that begin from now on are those of a planned restart. Only in the exclusive section.
+    pub fn set_for_restart(&self, is_for_restart: bool) {
+        self.is_for_restart.store(is_for_restart, Ordering::Relaxed);
+    }
+
+    /// The snapshot on disk has the data after so many modifications, although no save has written it.
+    pub fn note_current(&self, dirty: u64) {
+        self.last.lock().dirty = dirty;
+    }
+
+    /// Whether other servers expect another format in this folder than a primary sends.
+    pub(super) fn has_own_format(&self, config: &Config) -> bool {
+        self.predecessor.is_valkey() || config.rdb_field_ttl_format != FieldTtlFormat::Auto
     }
 
     /// Says whether to save at the end.
@@ -275,8 +278,8 @@ pub(super) struct Picture {
     pub(super) point: Option<Point>,
     /// It has writes that were made while the AOF was off.
     pub(super) outdates_aof: bool,
-    /// The AUX field of a snapshot that only carries the data across a restart.
-    pub(super) restart_note: Option<(&'static str, String)>,
+    /// This node's ID, if the snapshot only carries the data across a planned restart.
+    pub(super) restart_owner: Option<String>,
 }
 
 /// A picture that is to be written, and the modifications at its cut.

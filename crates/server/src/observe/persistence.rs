@@ -252,8 +252,16 @@ pub const PERSISTENCE: &[Metric] = &[
         "The folder with a former AOF whose last writes a failover may have lost, or none.",
         |s| {
             let copies = s.server.durability.aof.status().diverged_copies;
-            crate::durability::diverged::oldest_folder(&s.options, copies)
+            crate::durability::data_folder::diverged::oldest_folder(&s.options, copies)
                 .map_or(Word("none"), Value::Text)
+        },
+    ),
+    Metric::text(
+        "unloaded_data",
+        "The files and folders in dir with data that a start has not loaded, or none.",
+        |s| match s.server.durability.folder.unloaded().join(" ") {
+            names if names.is_empty() => Word("none"),
+            names => Value::Text(names),
         },
     ),
     Metric::gauge(

@@ -6,13 +6,13 @@ mod changes;
 mod relief;
 mod sharing;
 
-use std::fs::File;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
+use larder_base::bytes::Exactly;
 use larder_base::time::Millis;
 use larder_cluster::replication::{Decision, Offset, ReplicaState, Stage, SyncRequest};
 use larder_commands::rules::Special;
@@ -391,7 +391,7 @@ impl<'s> ReplicaSender<'s> {
         };
         self.replica.replica_state.lock().stage = Stage::Sending;
         let io_failed = |error: io::Error| End::Snapshot(error.to_string());
-        let mut file = File::open(&path.0).map_err(io_failed)?;
+        let mut file = path.open().map_err(io_failed)?;
         let length = file.metadata().map_err(io_failed)?.len();
         self.send(format!("${length}\r\n").as_bytes(), Some(reader))?;
         let mut buffer = vec![0; 1 << 18];
@@ -401,7 +401,7 @@ impl<'s> ReplicaSender<'s> {
             if count == 0 {
                 return Err(End::Snapshot("the file ended early".to_owned()));
             }
-            self.send(buffer.get(..count).unwrap_or(&[]), Some(reader))?;
+            self.send(buffer.exactly(..count), Some(reader))?;
             left = left.saturating_sub(count as u64);
         }
         Ok(())
@@ -648,7 +648,7 @@ fn listen(server: &dyn ReplicationHost, replica: &Replica, input: Vec<u8>) {
         match replica.client.connection.stream.read(&mut buffer) {
             ReadOutcome::Bytes(count) => {
                 replica.note_heard(uptime_ms());
-                input.extend_from_slice(buffer.get(..count).unwrap_or(&[]));
+                input.extend_from_slice(buffer.exactly(..count));
             }
             ReadOutcome::WouldBlock => {
                 replica.client.connection.stream.wait(Until::Readable, LOOK_SELDOM);
@@ -672,7 +672,7 @@ fn hear(
     let limits = RequestLimits::default();
     let (mut ranges, mut used, mut news) = (Vec::new(), 0, false);
     loop {
-        let text = input.get(used..).unwrap_or(&[]);
+        let text = input.exactly(used..);
         let consumed = match parser.next(text, &limits, &mut ranges).map_err(|_| Disobeys)? {
             Step::Request { consumed } => {
                 let words: Vec<&[u8]> = ranges.iter().map(|range| range.of(text)).collect();

@@ -1,6 +1,5 @@
 //! The replicas that wait for a full sync. Those that can share a snapshot are served together (`feeding::sharing`).
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
@@ -11,6 +10,7 @@ use larder_persist::rdb::Version;
 use parking_lot::Mutex;
 
 use crate::config::Config;
+use crate::durability::files::Temporary;
 use crate::durability::journal::Reader;
 use crate::node::budget::Transfer;
 use crate::system::clock::Instant;
@@ -35,16 +35,6 @@ pub(crate) enum Piece {
     End,
     /// It will not be whole.
     Failed(String),
-}
-
-/// A file that goes with the last who needs it.
-pub(crate) struct Temporary(pub PathBuf);
-
-impl Drop for Temporary {
-    fn drop(&mut self) {
-        // It may never have been made.
-        let _ = std::fs::remove_file(&self.0);
-    }
 }
 
 /// The place of a replica in a copy that begins.

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use larder_cluster::replication::Position;
+use larder_cluster::replication::{Ancestry, Position};
 use larder_store::DbIndex;
 
 use super::host::ReplicationHost;
@@ -11,9 +11,9 @@ use crate::durability::point::Point;
 
 /// The point of a history that the data is now. Only in the exclusive section.
 pub fn point(server: &dyn ReplicationHost) -> Option<Point> {
-    let (id, synced) = {
+    let (history, synced) = {
         let state = server.replication().state();
-        (state.history.id, state.synced && !state.differs)
+        (state.history, state.synced && !state.differs)
     };
     if !synced || !server.replication().kept.load(Ordering::Acquire) {
         return None;
@@ -23,7 +23,19 @@ pub fn point(server: &dyn ReplicationHost) -> Option<Point> {
         server.engine().journal.forget_database();
     }
     let database = server.engine().journal.database().unwrap_or(DbIndex(0));
-    Some(Point { position: Position { id, offset: server.engine().journal.end() }, database })
+    let offset = server.engine().journal.end();
+    let quiet_since = server.engine().changed.last_change().map_or(offset, |last| last.min(offset));
+    let ancestry =
+        server.engine().settings.in_cluster.then(|| history.ancestry(offset, quiet_since));
+    Some(Point { position: Position { id: history.id, offset }, database, ancestry })
+}
+
+/// The ancestors of a position in the present history, if this is a cluster node and there are any.
+pub fn ancestry_at(server: &dyn ReplicationHost, position: Position) -> Option<Ancestry> {
+    let history =
+        server.engine().settings.in_cluster.then(|| server.replication().state().history)?;
+    let has_ancestors = history.id == position.id && history.fork.is_some();
+    has_ancestors.then(|| history.ancestry(position.offset, position.offset))
 }
 
 /// From now on the history is kept for those who come back. Only in the exclusive section.

@@ -13,6 +13,7 @@ use super::host::ReplicationHost;
 use super::primary::Primary;
 use super::{failover, own_deadlines, primary_link, roles};
 use crate::durability::aof_log::wake_waiting;
+use crate::durability::data_folder;
 use crate::system::clock::{now, uptime_ms};
 
 /// Bytes of a sign of life.
@@ -54,6 +55,7 @@ pub fn begin(server: &Arc<dyn ReplicationHost>) -> std::io::Result<()> {
 pub fn tick(server: &dyn ReplicationHost) {
     let replication = server.replication();
     review_replicas(server);
+    note_needs_sync(server);
     let only = server.node().exclusive.lock();
     // Read under the lock: nobody sets another meanwhile.
     let (config, now) = (server.node().config(), now());
@@ -93,6 +95,12 @@ pub fn tick(server: &dyn ReplicationHost) {
             forget_history(server);
         }
     }
+}
+
+/// Lets the next start know whether this replica has diverged. It may wait for the disk, so no lock may be held.
+pub fn note_needs_sync(server: &dyn ReplicationHost) {
+    let differs = server.replication().state().differs;
+    data_folder::note_needs_sync(server, differs);
 }
 
 /// Finds the replicas that are in sync, and lets them stand in for the fsync if that is configured.

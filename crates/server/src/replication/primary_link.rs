@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use larder_base::bytes::Exactly;
 use larder_cluster::membership::SyncRefusal;
 use larder_cluster::replication::{
     ACK_GAP_MS, Link, LinkConfig, LinkError, Output, Phase, Position,
@@ -31,6 +32,7 @@ use super::{State, failover, roles};
 use crate::client::connection::Client;
 use crate::client::session::Role;
 use crate::durability::apply::{Applier, ApplyError, Crew};
+use crate::durability::data_folder;
 use crate::durability::received::SnapshotFile;
 use crate::system::clock::{Instant, now, uptime_ms};
 use crate::system::delays::{Passing, stretch};
@@ -129,6 +131,7 @@ fn follow(server: &dyn ReplicationHost) {
         if differs {
             // A replica that was promoted meanwhile is the reference now.
             server.node().exclusively(|_| roles::set_differs(server, replication.is_replica()));
+            data_folder::note_needs_sync(server, replication.is_replica());
         }
         if close_intake(server, generation) {
             continue;
@@ -524,7 +527,7 @@ impl<'s, 'a> Call<'s, 'a> {
         let outcome = stream.read(&mut wire.buffer);
         if let ReadOutcome::Bytes(count) = outcome {
             self.note_bytes(count);
-            wire.link.received(uptime_ms(), wire.buffer.get(..count).unwrap_or(&[]))?;
+            wire.link.received(uptime_ms(), wire.buffer.exactly(..count))?;
         }
         Ok(outcome)
     }

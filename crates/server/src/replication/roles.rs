@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use larder_cluster::replication::{Era, Position, ReplicationId};
+use larder_cluster::replication::{Era, Position, ReplicationHistory, ReplicationId};
 use larder_commands::Flags;
 use larder_engine::restrictions::Restriction;
 
@@ -80,7 +80,7 @@ fn return_to_loaded_history(server: &dyn ReplicationHost) {
     else {
         return;
     };
-    state.history.replace(point.position.id);
+    state.history = ReplicationHistory::resumed(point.position.id, point.ancestry.as_ref());
     state.stream_database = Some(point.database);
     drop(state);
     server.name_history();
@@ -179,7 +179,7 @@ pub fn resume(server: &dyn ReplicationHost, point: Point) {
     {
         let mut state = server.replication().state();
         state.loaded = Some(point);
-        state.history.replace(id);
+        state.history = ReplicationHistory::resumed(id, point.ancestry.as_ref());
         if !follows {
             state.history.promote(Era::inherit(id, fresh_id()), offset);
         }
@@ -194,6 +194,10 @@ pub fn resume(server: &dyn ReplicationHost, point: Point) {
             // Its replicas may be loading too, and return long after its first writes.
             server.node().log_changed_keys(&server.node().config());
         }
+    }
+    // A replica that has stopped earlier may lack only heartbeats.
+    if let Some(ancestry) = point.ancestry {
+        server.engine().changed.reach_back(ancestry.quiet_since);
     }
 }
 

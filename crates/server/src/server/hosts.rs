@@ -7,7 +7,7 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_cluster::SlotSet;
 use larder_cluster::membership::{CommandError, PrimaryStatus, SyncRefusal};
-use larder_cluster::replication::{Offset, ReplicationId, Source};
+use larder_cluster::replication::{Ancestry, Offset, Position, ReplicationId, Source};
 use larder_cluster::roster::Credentials;
 use larder_cluster::routing::RoutingTable;
 use larder_commands::Args;
@@ -90,6 +90,15 @@ impl DurabilityHost for Server {
 
     fn history_point(&self) -> Option<Point> {
         history::point(self)
+    }
+
+    fn ancestry_at(&self, position: Position) -> Option<Ancestry> {
+        history::ancestry_at(self, position)
+    }
+
+    fn node_id(&self) -> Option<String> {
+        let table = self.cluster.is_on().then(|| self.cluster.table())?;
+        table.myself().map(|node| node.id.to_string())
     }
 
     fn resume_history(&self, point: Point) {

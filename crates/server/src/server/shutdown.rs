@@ -18,8 +18,9 @@ use super::shutdown_state::{Handover, Phase, Run, ShutdownOptions};
 use crate::blocking::Waiter;
 use crate::client::connection::Service;
 use crate::cluster::handover;
+use crate::durability::data_folder::restart;
+use crate::durability::save;
 use crate::durability::save_state::SaveError;
-use crate::durability::{restart_snapshot, save};
 use crate::node::worker_messages::WorkerMessage;
 use crate::server::Server;
 use crate::system::clock::now;
@@ -350,11 +351,15 @@ pub fn abort(server: &Server) -> bool {
 /// it holds. While it loads there is nothing to save.
 fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Refused> {
     tell_of_replicas(server);
-    let wanted = options.save.unwrap_or(!server.node.config().save.is_empty());
+    let is_expected = restart::is_expected(server);
+    let wanted = options.save.unwrap_or(is_expected || !server.node.config().save.is_empty());
     let saves =
         wanted && !server.node.engine.restrictions.has_any(crate::durability::cut::UNSAVABLE);
     server.durability.saves.ask_at_end(saves);
-    restart_snapshot::request(server, options.by_operator);
+    server
+        .durability
+        .saves
+        .set_for_restart(options.by_operator || (is_expected && options.save.is_none()));
     if saves && server.cluster.is_on() {
         // Nothing is served during the save.
         refuse_forwarding(server);
@@ -368,7 +373,7 @@ fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Ref
         warning(&reason.to_string());
         warning("Errors trying to shut down the server. Check the logs for more information.");
         server.durability.saves.ask_at_end(false);
-        restart_snapshot::request(server, false);
+        server.durability.saves.set_for_restart(false);
         call_off(server);
         return Err(reason);
     }

@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 
 use super::Worker;
 use crate::client::connection::Client;
+use crate::durability::data_folder::restart;
 use crate::node::client_slots::{self, WorkerState};
 use crate::server::leaving::Reason;
 use crate::system::clock::now;
@@ -77,6 +78,7 @@ impl Worker {
 
     /// Writes the replicas and the AOF, and then one connection, before the turn ends.
     pub(super) fn write_early(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
+        restart::notice_write(&*self.server, state);
         if !self.is_independent(state, token) {
             self.server.secure_journal();
         }
@@ -85,6 +87,7 @@ impl Worker {
 
     /// Writes the replicas and the AOF, and then every connection that has something to send, once.
     pub(super) fn flush(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
+        restart::notice_write(&*self.server, state);
         // A write without a reply, such as an expiry, must reach the replicas too.
         let has_written = self.server.node.engine.journal.take_appended();
         if self.queues.independent.is_empty() || !self.flush_independent(state) || has_written {

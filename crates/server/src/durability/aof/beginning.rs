@@ -6,8 +6,7 @@ use larder_persist::aof::set::{LogSet, TEMPORARY};
 
 use super::{AGAIN, Writer, promise_to_gate};
 use crate::client::depends::Depends;
-use crate::config::FieldTtlFormat;
-use crate::durability::aof_files::{Started, notes, open, reason_of, select};
+use crate::durability::aof_files::{Started, open_to_replace, reason_of, select};
 use crate::durability::aof_log::Log;
 use crate::durability::cut::{Cut, cut};
 use crate::durability::files::FolderDisk;
@@ -22,12 +21,7 @@ use crate::system::log::{notice, warning};
 impl Writer {
     /// Begins a log while the server runs: its base is what there is at a cut.
     pub(super) fn begin(&mut self) {
-        let config = self.server.node().config();
-        let begun = open(&config).and_then(|(disk, set)| match set {
-            Some(set) => Ok(set),
-            None => LogSet::fresh(disk, &config.appendfilename, notes(&config))
-                .map_err(|error| error.to_string()),
-        });
+        let begun = open_to_replace(&*self.server);
         if let Err(reason) = begun.and_then(|set| self.begin_with(set)) {
             self.begin_later(&reason);
         }
@@ -78,8 +72,7 @@ impl Writer {
         }
         rewrite::collect(server.node(), &mut set);
         // A rewrite gives the files the format that other servers expect in this folder.
-        let has_own_format = server.durability().saves.predecessor.is_valkey()
-            || server.node().config().rdb_field_ttl_format != FieldTtlFormat::Auto;
+        let has_own_format = server.durability().saves.has_own_format(&server.node().config());
         let needs_rewrite = received.changes_since.is_some() || has_own_format;
         let history = received.history;
         let started = received.into_started(set, old_bytes);

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use larder_base::number;
-use larder_cluster::replication::{Offset, Position, ReplicationId};
+use larder_cluster::replication::{Ancestry, Offset, Position, ReplicationId};
 use larder_persist::aof::halves;
 use larder_persist::rdb::{self, Frame, Frames, Item, Keys, Reader};
 use larder_regions::Settings;
@@ -354,6 +354,7 @@ impl Point {
         let offset = Offset::parse(loaded.note("repl-offset")?)?;
         let database = number::parse_u64(loaded.note("repl-stream-db")?)?;
         let database = u8::try_from(database).ok().filter(|db| usize::from(*db) < databases)?;
-        Some(Point { position: Position { id, offset }, database: DbIndex(database) })
+        let ancestry = loaded.note(Point::ANCESTRY).and_then(Ancestry::parse);
+        Some(Point::loaded(Position { id, offset }, DbIndex(database), ancestry))
     }
 }

@@ -5,7 +5,6 @@
 
 use std::collections::HashSet;
 use std::io::{self, Write};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -19,11 +18,12 @@ use parking_lot::Mutex;
 
 use super::{changes, may_follow};
 use crate::durability::cut::{Cut, cut};
+use crate::durability::files::Temporary;
 use crate::durability::journal::Reader;
+use crate::durability::rdb_file;
 use crate::durability::save_state::SaveError;
-use crate::durability::{leftovers, rdb_file};
 use crate::node::budget::Transfer;
-use crate::replication::gathering::{Piece, Recipe, SyncRequest, Temporary, Ticket};
+use crate::replication::gathering::{Piece, Recipe, SyncRequest, Ticket};
 use crate::replication::history::keep_history;
 use crate::replication::host::ReplicationHost;
 use crate::replication::lifecycle::mark_full_sync;
@@ -209,12 +209,11 @@ impl Copy {
     fn write_file(&mut self, snapshot: &mut Snapshot) -> Result<Option<Arc<Temporary>>, SaveError> {
         static NUMBERS: AtomicU64 = AtomicU64::new(0);
         let (pid, number) = (std::process::id(), NUMBERS.fetch_add(1, Ordering::Relaxed));
-        let path = Temporary(PathBuf::from(format!("temp-replica-{pid}-{number}.rdb")));
         let watched: Vec<_> = self.takers.iter().map(|taker| Arc::clone(&taker.gone)).collect();
-        let file = leftovers::create(&path.0)?;
+        let file = Temporary::create(".", format!("temp-replica-{pid}-{number}.rdb"))?;
         let flushes = self.server.node().config().rdb_save_incremental_fsync;
-        self.write(snapshot, &watched, &mut Flushing::new(&file, flushes))?;
-        Ok(Some(Arc::new(path)))
+        self.write(snapshot, &watched, &mut Flushing::new(file.file(), flushes))?;
+        Ok(Some(Arc::new(file)))
     }
 
     fn write(

@@ -16,6 +16,7 @@ use smallvec::SmallVec;
 
 use super::{Call, End, READ_BYTES, check_wanted};
 use crate::durability::apply::{Applied, ApplierGuard, ApplyError, Progress, Requests, Source};
+use crate::durability::data_folder::restart;
 use crate::replication::host::ReplicationHost;
 use crate::system::clock::now;
 use crate::system::log::warning;
@@ -70,6 +71,7 @@ impl Call<'_, '_> {
         let (input, mut progress) =
             (Arc::new(std::mem::take(&mut self.input)), Progress::default());
         let result = self.apply_requests(&input, &mut progress);
+        restart::notice_write(self.server, &mut self.server.node().applier_state.lock());
         *asked |= progress.is_asked;
         self.input = Arc::unwrap_or_clone(input);
         self.input.drain(..progress.position);

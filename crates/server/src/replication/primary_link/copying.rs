@@ -5,11 +5,11 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use larder_base::bytes::Exactly;
 use larder_cluster::layout::WorkKind;
 use larder_cluster::replication::{Output, Position};
 use larder_engine::restrictions::Restriction;
@@ -20,12 +20,14 @@ use super::{Call, End, Wire, check_wanted};
 use crate::client::connection::Client;
 use crate::config::DisklessLoad;
 use crate::durability::apply::Applier;
+use crate::durability::data_folder::{self, diverged, restart};
+use crate::durability::files::Temporary;
 use crate::durability::journal::Mode;
 use crate::durability::rdb_file::{self, Due, Loaded};
 use crate::durability::received::{Received, SnapshotFile};
-use crate::durability::region_state;
-use crate::durability::{databases, diverged, leftovers};
+use crate::durability::{databases, region_state, save};
 use crate::node::Node;
+use crate::node::client_slots::Others;
 use crate::replication::host::ReplicationHost;
 use crate::replication::primary::LinkState;
 use crate::replication::{fresh_id, roles};
@@ -41,7 +43,7 @@ const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
 /// Where what comes goes.
 enum Place {
     /// Into a file first.
-    File(File, PathBuf),
+    File(Temporary),
     /// Into the place of the old data.
     Direct,
     /// Beside the old data.
@@ -58,11 +60,12 @@ pub struct Copying {
     changes: bool,
 }
 
-impl Drop for Copying {
-    fn drop(&mut self) {
-        if let Place::File(_, path) = &self.place {
-            // Whatever is left of it is of no use.
-            let _ = std::fs::remove_file(path);
+impl Copying {
+    /// Its file, if that has all data.
+    fn whole_file(&self) -> Option<&Temporary> {
+        match &self.place {
+            Place::File(file) if !self.changes => Some(file),
+            Place::File(_) | Place::Direct | Place::Beside => None,
         }
     }
 }
@@ -110,7 +113,7 @@ impl Read for Incoming<'_, '_, '_> {
             self.failed = Some(end);
             return Err(io::Error::other(text));
         }
-        let rest = self.part.get(self.at..).unwrap_or(&[]);
+        let rest = self.part.exactly(self.at..);
         let count = rest.len().min(out.len());
         if let (Some(to), Some(from)) = (out.get_mut(..count), rest.get(..count)) {
             to.copy_from_slice(from);
@@ -185,7 +188,8 @@ impl<'s> Call<'s, '_> {
         };
         match &mut self.copying {
             None => Ok(()),
-            Some(Copying { place: Place::File(file, _), .. }) => {
+            Some(Copying { place: Place::File(temporary), .. }) => {
+                let mut file = temporary.file();
                 file.write_all(&bytes).map_err(no_file)?;
                 writeback::keep_up(file, read - bytes.len() as u64..read).map_err(no_file)
             }
@@ -262,13 +266,13 @@ impl<'s> Call<'s, '_> {
     }
 
     fn load_file(&mut self, wire: &mut Wire, copying: &Copying) -> Result<(), End> {
-        let Place::File(file, path) = &copying.place else {
+        let Place::File(received) = &copying.place else {
             // What is loaded as it comes was taken when its first byte came.
             return Err(End::Snapshot("it is empty".to_owned()));
         };
-        let len = file.metadata().map_err(no_file)?.len();
         let server = self.server;
-        let file = File::open(path).map_err(no_file)?;
+        let file = received.open().map_err(no_file)?;
+        let len = file.metadata().map_err(no_file)?.len();
         let generation = self.generation;
         let source =
             || BufReader::with_capacity(1 << 20, WhileWanted { file: &file, server, generation });
@@ -278,7 +282,7 @@ impl<'s> Call<'s, '_> {
         // Nothing may fail between the end of the old data and `take_over`.
         (&file).rewind().map_err(no_file)?;
         self.keep_lost_writes(copying);
-        self.snapshot_file = SnapshotFile::take(&server.node().config(), path);
+        self.snapshot_file = SnapshotFile::take(&server.node().config(), received, len);
         server.durability().load_progress.begin(len);
         self.empty(copying.changes)?;
         let loaded = match copying.changes {
@@ -323,7 +327,10 @@ impl<'s> Call<'s, '_> {
         let server = self.server;
         let at_once = !server.node().config().replica_lazy_flush;
         let has_file = self.snapshot_file.is_some();
-        let result = server.node().exclusively(|_| {
+        let is_saved = loaded.is_ok()
+            && failed.is_none()
+            && data_folder::synced(server, copying.whole_file().filter(|_| !has_file));
+        let result = server.node().exclusively(|states| {
             let result = match (&loaded, failed) {
                 (_, Some(end)) => Err(end),
                 (Err(reason), None) => Err(End::Snapshot(reason.clone())),
@@ -349,6 +356,9 @@ impl<'s> Call<'s, '_> {
             }
             server.engine().restrictions.set(Restriction::Loading, false);
             server.engine().restrictions.set(Restriction::LoadingBeside, false);
+            if let (Ok(()), Ok(loaded)) = (&result, &loaded) {
+                count_as_change(server, states, loaded.keys, is_saved);
+            }
             // This server may lead by now: what is due goes again.
             server.refresh_pause();
             result
@@ -413,6 +423,25 @@ impl<'s> Call<'s, '_> {
     }
 }
 
+/// Makes the loaded keys count for save points, and begins the save that the sync has scheduled. `is_saved`: the snapshot on disk is
+/// that of the sync.
+fn count_as_change(
+    server: &dyn ReplicationHost,
+    states: &mut Others<'_>,
+    keys: usize,
+    is_saved: bool,
+) {
+    if let Some(state) = states.last_mut() {
+        state.stats.dirty += keys.max(1) as u64;
+        restart::notice_write(server, state);
+    }
+    let dirty = states.iter().map(|state| state.stats.dirty).sum();
+    if is_saved {
+        server.durability().saves.note_current(dirty);
+    }
+    save::begin_scheduled(server, dirty);
+}
+
 /// Does what may take long, and lets the primary know meanwhile that there is somebody: after `repl-timeout` without a
 /// word it would give this replica up, and have to begin from the start.
 fn with_signs_of_life<R>(primary: &Client, work: impl FnOnce() -> R) -> R {
@@ -432,8 +461,7 @@ fn with_signs_of_life<R>(primary: &Client, work: impl FnOnce() -> R) -> R {
 
 /// A file for what comes.
 fn fresh_file() -> io::Result<Place> {
-    let path = PathBuf::from(format!("temp-primary-{}.rdb", std::process::id()));
-    Ok(Place::File(leftovers::create(&path)?, path))
+    Temporary::create(".", format!("temp-primary-{}.rdb", std::process::id())).map(Place::File)
 }
 
 /// The file of a copy fails, mostly for want of room. That is no fault of the link: the next copy would fail, too.
@@ -498,8 +526,7 @@ mod tests {
         let generation = server.replication.state().generation;
         let mut call = Call::new(&server, &primary, generation, &mut applier);
         let mut wire = call.connect().expect("a link");
-        let full = File::options().write(true).open("/dev/full").expect("a device");
-        let place = Place::File(full, PathBuf::from("test-no-copy.rdb"));
+        let place = Place::File(Temporary::full());
         call.copying = Some(Copying { position: None, place, changes: false });
         let copied = call.copy(&mut wire, b"REDIS0011".to_vec());
         assert!(matches!(copied, Err(End::Snapshot(_))), "{copied:?}");
