@@ -9,6 +9,7 @@ import runpy
 import shlex
 import signal
 import socket
+import signal
 import ssl
 import sys
 import time
@@ -89,6 +90,16 @@ def rotation_plans(stage: Stage, _block: Block) -> None:
 def administrator_logs_in(stage: Stage, _block: Block) -> None:
     """The status needs a login on every node."""
     eventually(lambda: stage.run("larder cluster status"))
+
+
+def stopped_by_ctrl_c(stage: Stage, _block: Block) -> None:
+    _, server = stage.servers.pop()
+    server.send_signal(signal.SIGINT)
+    assert server.wait() == 0
+
+
+def flush_is_undone(stage: Stage, _block: Block) -> None:
+    assert stage.run("larder cli exists before after").split()[-1] == "2"
 
 
 def generated_logins(stage: Stage, _block: Block) -> None:

@@ -95,3 +95,11 @@ def regions(stage: Stage) -> None:
     for number, name in enumerate(["eu", "us", "asia"], 1):
         stage.run(f"echo 10.0.0.{number} cache.{name}.example >> /etc/hosts; export LARDER_PASSWORD=secret")
         stage.serve("larder server --bind '*' --dir /var/lib/larder --requirepass secret --masterauth secret", number)
+
+
+def flushed(stage: Stage) -> None:
+    """Somebody has flushed the cluster between two writes, and the reader has found the offset."""
+    stage.run("larder cli set before 1; larder cli flushall; larder cli set after 1")
+    manifest = "/var/lib/larder/appendonlydir/appendonly.aof.manifest"
+    offset = f"ssh 10.0.0.1 sudo larder check {manifest} | sed -n 's/.*at offset \\([0-9]*\\).*/\\1/p' | tail -n 1 | grep ."
+    eventually(lambda: stage.run(f"ssh 10.0.0.1 sudo grep -rq after /var/lib/larder/appendonlydir && OFFSET=$({offset}) && export OFFSET"))

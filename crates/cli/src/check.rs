@@ -1,6 +1,8 @@
 //! `larder check FILE`: verifies an RDB file, a log, a manifest, a configuration or a backup, and with `--fix` cuts the torn tail
 //! of a log. Opens the files; what is in them is for `persist`, `admin` and the server's configuration to know.
 
+mod editing;
+
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, Read, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -14,6 +16,7 @@ use larder_persist::check::{CheckError, Summary, check};
 use larder_server::config::{Config, ProtectedMode, RawConfig, meant, text};
 use larder_server::control::table::{catalog, registry};
 use larder_server::server::{acl_file, validation};
+use larder_server::startup::deletions::Finder;
 use larder_server::startup::rehearsal;
 
 use crate::cluster::console;
@@ -33,6 +36,15 @@ pub struct Arguments {
     /// Cut off the incomplete tail of an append-only file
     #[arg(long)]
     fix: bool,
+    /// Give an append-only file that you have edited by hand new checksums. That would also hide real damage
+    #[arg(long, conflicts_with = "fix")]
+    fix_checksums: bool,
+    /// Copy an append-only file without the flush or mass deletion that the check lists at this offset; may be repeated
+    #[arg(long, value_name = "OFFSET", requires = "to", conflicts_with_all = ["fix", "fix_checksums"])]
+    without: Vec<String>,
+    /// The new data folder for that copy
+    #[arg(long, value_name = "FOLDER", requires = "without")]
+    to: Option<PathBuf>,
     /// The configuration is for another machine: do not look for its files, folders and addresses
     #[arg(long)]
     elsewhere: bool,
@@ -43,25 +55,48 @@ pub struct Arguments {
 /// Verifies the file, and says where it breaks.
 pub fn run(arguments: &Arguments) -> ExitCode {
     let path = &arguments.file;
+    let is_other = backup_folder(path).is_some() || is_configuration(path);
+    if is_other && (arguments.fix_checksums || arguments.to.is_some()) {
+        return crate::finish(Err(format!(
+            "{} is no append-only file. Name its manifest, such as appendonlydir/appendonly.aof.manifest.",
+            path.display()
+        )));
+    }
     if let Some(folder) = backup_folder(path) {
         return verify_backup(folder, arguments.fix);
     }
-    if is_configuration(path) {
+    if is_other {
         return verify_configuration(path, arguments.elsewhere);
     }
-    match verify(path) {
+    let say = |text: String| console::say(&text);
+    if arguments.fix_checksums {
+        return crate::finish(editing::fix_checksums(path).map(say));
+    }
+    let mut finder = Finder::default();
+    let (verified, deletions) = (verify(path, &mut finder), finder.found());
+    // The copy of a running server's AOF may end in the middle of a command.
+    let is_usable = verified.as_ref().err().is_none_or(|error| error.cut().is_some());
+    if let Some(to) = arguments.to.as_ref().filter(|_| is_usable) {
+        return crate::finish(editing::without(path, &deletions, &arguments.without, to).map(say));
+    }
+    let listing = editing::listing(path, &deletions);
+    match verified {
         Ok(summary) => {
-            println!("{}: sound. {}", path.display(), words(&summary));
+            say(format!("{}: sound. {}{listing}", path.display(), words(&summary)));
             ExitCode::SUCCESS
         }
         Err(error) => {
-            crate::complain(&format!("{}: {error}", path.display()));
+            crate::complain(&format!(
+                "{}: {error}{}",
+                path.display(),
+                if is_usable { &listing } else { "" }
+            ));
             refused(path, &error, arguments.fix)
         }
     }
 }
 
-fn verify(path: &Path) -> Result<Summary, CheckError> {
+fn verify(path: &Path, finder: &mut Finder) -> Result<Summary, CheckError> {
     let open =
         |path: &Path| File::open(path).map(|file| BufReader::with_capacity(BUFFER_BYTES, file));
     let source = open(path)?;
@@ -69,7 +104,7 @@ fn verify(path: &Path) -> Result<Summary, CheckError> {
     if source.get_ref().metadata()?.len() == 0 {
         return Err(io::Error::other("the file is empty: there are no data in it").into());
     }
-    rehearsal::with(crate::memory_probe(), |rehearsal| {
+    rehearsal::with(crate::memory_probe(), finder, |rehearsal| {
         check(source, &mut |name| open(&beside(path, name)), rehearsal)
     })
 }

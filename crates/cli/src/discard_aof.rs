@@ -1,4 +1,4 @@
-//! `larder discard-aof`: deletes an AOF that a node has set aside after a failover. The image for production has no shell for that.
+//! `larder discard-aof`: deletes an AOF that a node has set aside. The image for production has no shell for that.
 //! It must never delete another folder, and least of all the AOF in use.
 
 use std::fs;
@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use larder_persist::aof::set::TEMPORARY;
-use larder_server::durability::diverged::ENDINGS;
+use larder_persist::folder::{DIVERGED, UNLOADED};
 
 use crate::cluster::console;
 use crate::keys::bytes;
@@ -31,10 +31,11 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
     // A slash at the end would make the system follow a link.
     let folder: PathBuf = arguments.folder.components().collect();
     let name = folder.display();
-    if !folder.extension().is_some_and(|it| ENDINGS.iter().any(|ending| it == *ending)) {
+    let ending = folder.extension().and_then(|ending| ending.to_str()).unwrap_or_default();
+    if !DIVERGED.contains(&ending) && ending.split('-').next() != Some(UNLOADED) {
         return Err(format!(
-            "{name} is no AOF that was set aside. The name of such a folder ends with .{}.",
-            ENDINGS.join(" or .")
+            "{name} is no AOF that was set aside. The name of such a folder ends with .{} or .{UNLOADED}.",
+            DIVERGED.join(", .")
         ));
     }
     let files = files(&folder).map_err(|error| match error.kind() {
@@ -43,18 +44,19 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
         ),
         _ => format!("Can't use {name}: {error}. Nothing was deleted."),
     })?;
-    refuse_in_use(&folder)?;
+    let paths: Vec<PathBuf> = files.iter().map(|(path, _)| path.clone()).collect();
+    refuse_in_use(&folder, &paths)?;
     let size = bytes(files.iter().map(|(_, length)| length).sum());
     let mut operator = console::operator(arguments.yes);
     operator.note(&format!(
-        "{name} has {size} in {}. It may be the only copy of writes that a failover has lost.",
+        "{name} has {size} in {}. It may be the only copy of some writes.",
         plural(files.len(), "file")
     ));
     if !operator.confirm("Delete it for good?") {
         return Err("Nothing was deleted. Answer yes, or pass --yes.".to_owned());
     }
     // A server may have started while the question was open.
-    refuse_in_use(&folder)?;
+    refuse_in_use(&folder, &paths)?;
     let deleted = files.iter().try_for_each(|(path, _)| fs::remove_file(path));
     deleted.and_then(|()| fs::remove_dir(&folder)).map_err(|error| {
         format!("Can't delete {name}: {error}. Run this as the user of the node.")
@@ -107,21 +109,23 @@ fn numbered_prefix(name: &str) -> Option<&str> {
 }
 
 /// A server keeps its newest increment open. This finds only the processes that `/proc` lets this user inspect.
-fn refuse_in_use(folder: &Path) -> Result<(), String> {
+pub fn refuse_in_use(folder: &Path, files: &[PathBuf]) -> Result<(), String> {
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
     let identity = |path: &Path| path.metadata().ok().map(|about| (about.dev(), about.ino()));
     // The folder's name counts too, because a copy consists of hard links to the AOF that was in use. The whole path may differ
     // in a container.
     let is_inside = |descriptor: &Path| {
         let Ok(target) = fs::read_link(descriptor) else { return false };
-        let own = || target.file_name().and_then(|name| identity(&folder.join(name)));
         target.parent().and_then(Path::file_name) == folder.file_name()
-            && own().is_some_and(|own| Some(own) == identity(descriptor))
+            && files
+                .iter()
+                .filter_map(|file| identity(file))
+                .any(|own| Some(own) == identity(descriptor))
     };
     let mut processes = entries(Path::new("/proc")).map(|entry| entry.path());
     match processes.find(|it| entries(&it.join("fd")).any(|open| is_inside(&open.path()))) {
         Some(process) => Err(format!(
-            "{} is in use by the process {}, which may be a server. Stop it first. Nothing was deleted.",
+            "{} is in use by the process {}, which may be a server. Stop it first. Nothing was changed.",
             folder.display(),
             name_of(&process)
         )),

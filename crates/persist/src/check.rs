@@ -14,11 +14,14 @@ pub trait Rehearsal {
     /// Takes a key of an RDB part.
     fn key(&mut self, entry: rdb::Entry);
 
-    /// Tries a logged command.
+    /// The keys and commands that follow are those of this file of a manifest.
+    fn begin_file(&mut self, _name: &str) {}
+
+    /// Tries a logged command, which begins at `offset`. `time` is the last second that the log has recorded.
     ///
     /// # Errors
     /// Why a server would refuse the log.
-    fn command(&mut self, args: &[Vec<u8>]) -> Result<(), String>;
+    fn command(&mut self, offset: u64, time: Option<i64>, args: &[Vec<u8>]) -> Result<(), String>;
 }
 
 /// Verifies only the form of the files.
@@ -27,7 +30,7 @@ pub struct FormOnly;
 impl Rehearsal for FormOnly {
     fn key(&mut self, _: rdb::Entry) {}
 
-    fn command(&mut self, _: &[Vec<u8>]) -> Result<(), String> {
+    fn command(&mut self, _: u64, _: Option<i64>, _: &[Vec<u8>]) -> Result<(), String> {
         Ok(())
     }
 }
@@ -195,9 +198,16 @@ fn check_log<R: BufRead + Seek>(
     let found = scan(&mut source, offset)?;
     source.seek(SeekFrom::Start(offset))?;
     let mut reader = LogReader::new(source.take(found.end.saturating_sub(offset)), offset);
+    let mut time = None;
     while let Some(item) = reader.next_item()? {
-        if let Item::Command { offset, args } = item {
-            rehearsal.command(&args).map_err(|reason| CheckError::Command(offset, reason))?;
+        match item {
+            Item::Command { offset, args } => {
+                rehearsal
+                    .command(offset, time, &args)
+                    .map_err(|reason| CheckError::Command(offset, reason))?;
+            }
+            Item::Timestamp(seconds) => time = Some(seconds),
+            Item::Verified { .. } | Item::Place(_) | Item::Note(_) => {}
         }
     }
     if let Some(torn) = found.cut {
@@ -220,6 +230,7 @@ fn check_manifest<R: BufRead + Seek>(
     let mut summary = Summary::default();
     let files: Vec<_> = manifest.base.iter().chain(&manifest.increments).collect();
     for (n, file) in files.iter().enumerate() {
+        rehearsal.begin_file(&String::from_utf8_lossy(&file.name));
         let part = open(&file.name)
             .map_err(CheckError::Io)
             .and_then(|source| check_data(source, rehearsal));

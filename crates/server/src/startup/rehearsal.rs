@@ -9,6 +9,7 @@ use larder_persist::rdb::Entry;
 use larder_store::value::stream::{Bound, Stream};
 use larder_store::{DbIndex, ExpiryMode, Value};
 
+use super::deletions::Finder;
 use crate::config::Config;
 use crate::control::table;
 use crate::durability::aof_load::refusal;
@@ -25,8 +26,12 @@ const KEPT_BYTES: usize = 32 << 20;
 /// What an argument is taken to cost besides its own bytes.
 const WORD_BYTES: usize = 32;
 
-/// Lends a rehearsal.
-pub fn with<R>(memory: MemoryProbe, work: impl FnOnce(&mut dyn Rehearsal) -> R) -> R {
+/// Lends a rehearsal, which also shows the commands to `finder`.
+pub fn with<R>(
+    memory: MemoryProbe,
+    finder: &mut Finder,
+    work: impl FnOnce(&mut dyn Rehearsal) -> R,
+) -> R {
     log::set_level(Level::Nothing);
     // The file does not say how many databases its server had. One number stays free for the shadow database of a region.
     let mut config = Config::default();
@@ -35,12 +40,13 @@ pub fn with<R>(memory: MemoryProbe, work: impl FnOnce(&mut dyn Rehearsal) -> R) 
     let server =
         Server::new(config, Default::default(), commands, listeners, Vec::new(), memory, [1, 2]);
     let applier = Applier::rehearsing(&server);
-    work(&mut Replay { server: &server, applier, written: HashSet::new(), bytes: 0 })
+    work(&mut Replay { server: &server, applier, finder, written: HashSet::new(), bytes: 0 })
 }
 
 struct Replay<'s> {
     server: &'s Server,
     applier: Applier<'s>,
+    finder: &'s mut Finder,
     /// The keys that commands have named since the data was last dropped, and the size of these commands.
     written: HashSet<(DbIndex, Vec<u8>)>,
     bytes: usize,
@@ -83,7 +89,12 @@ impl Rehearsal for Replay<'_> {
         }
     }
 
-    fn command(&mut self, args: &[Vec<u8>]) -> Result<(), String> {
+    fn begin_file(&mut self, name: &str) {
+        self.finder.begin_file(name);
+    }
+
+    fn command(&mut self, offset: u64, time: Option<i64>, args: &[Vec<u8>]) -> Result<(), String> {
+        self.finder.take(offset, time, args);
         let server = self.server;
         let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let args = Args::new(&words);

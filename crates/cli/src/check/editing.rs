@@ -1,0 +1,198 @@
+//! The parts of `larder check` that take a mistake out of an AOF: the list of its deletions, a copy without some of them, and new
+//! checksums for an AOF that was edited by hand. It must never change a command in the original files.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, BufReader, BufWriter, Write};
+use std::path::{Path, PathBuf};
+
+use larder_admin::restore::values::shown;
+use larder_persist::aof::Manifest;
+use larder_persist::aof::editing::{Checksums, copy};
+use larder_persist::check::CheckError;
+use larder_server::config::folder::{Draft, SHARED, sync_parent};
+use larder_server::startup::deletions::{Deletion, Finder};
+
+use super::{BUFFER_BYTES, beside};
+use crate::cluster::console;
+
+/// The table of an AOF's last deletions, with the way to undo one. Empty if it has none.
+pub fn listing(path: &Path, deletions: &[Deletion]) -> String {
+    if deletions.is_empty() {
+        return String::new();
+    }
+    let mut text = "\nThe last flushes and mass deletions:".to_owned();
+    for deletion in deletions {
+        let (name, database) = (deletion.name.to_uppercase(), deletion.database.escape_debug());
+        text += &format!("\n  at offset {}", deletion.offset);
+        if !deletion.file.is_empty() {
+            text += &format!(" of {}", deletion.file.escape_debug());
+        }
+        if let Some(time) = deletion.time.and_then(|it| jiff::Timestamp::from_second(it).ok()) {
+            text += &format!(", at {time}");
+        }
+        text += &format!(": {name} in database {database}");
+        if let Some(keys) = &deletion.keys {
+            text += &format!(
+                ", of {} keys from '{}' to '{}'",
+                keys.count,
+                shown(&keys.first),
+                shown(&keys.last)
+            );
+        }
+    }
+    text + &format!(
+        "\nTo undo one, run `larder check {} --without OFFSET --to NEW_FOLDER`.",
+        path.display()
+    )
+}
+
+/// The files of the AOF that a path stands for, with its manifest unless it is a single file.
+fn parts(path: &Path) -> Result<(Option<Manifest>, Vec<PathBuf>), CheckError> {
+    if path.extension().is_none_or(|ending| ending != "manifest") {
+        return Ok((None, vec![path.to_path_buf()]));
+    }
+    let mut manifest = Manifest::parse_edited(&fs::read(path)?)?;
+    manifest.history.clear();
+    let files = manifest.base.iter().chain(&manifest.increments);
+    let files = files.map(|file| beside(path, &file.name)).collect();
+    Ok((Some(manifest), files))
+}
+
+/// Copies one file, and syncs the copy.
+fn copy_file(
+    from: &Path,
+    to: &File,
+    checksums: Checksums,
+    keeps: &mut dyn FnMut(u64, &[Vec<u8>]) -> bool,
+) -> Result<(), String> {
+    let mut attempt = || -> Result<(), CheckError> {
+        let mut operator = console::operator(false);
+        let source = BufReader::with_capacity(BUFFER_BYTES, File::open(from)?);
+        let (mut sink, mut shown_mib) = (BufWriter::with_capacity(BUFFER_BYTES, to), 0);
+        let seed = RandomState::new().hash_one(from);
+        copy(source, &mut sink, (checksums, seed), &mut |offset, args| {
+            if std::mem::replace(&mut shown_mib, offset >> 20) != offset >> 20 {
+                operator.progress(&format!("Copied {shown_mib} MiB of {}.", from.display()));
+            }
+            keeps(offset, args)
+        })?;
+        sink.flush()?;
+        Ok(to.sync_all()?)
+    };
+    attempt().map_err(|error| format!("{}: {error}", from.display()))
+}
+
+fn name_of(path: &Path) -> &OsStr {
+    path.file_name().unwrap_or_default()
+}
+
+/// Writes the AOF into a new data folder, without the deletions at these offsets.
+pub fn without(
+    path: &Path,
+    found: &[Deletion],
+    offsets: &[String],
+    to: &Path,
+) -> Result<String, String> {
+    let chosen =
+        offsets.iter().map(|offset| choose(found, offset)).collect::<Result<Vec<_>, _>>()?;
+    let failed = |error: io::Error| format!("{}: {error}", to.display());
+    let (manifest, files) = parts(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    if to.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+        return Err(format!("{} is not empty. Name a new folder.", to.display()));
+    }
+    // The default names let a server start there without further options.
+    let folder = if manifest.is_some() { to.join("appendonlydir") } else { to.to_path_buf() };
+    fs::create_dir_all(&folder).map_err(failed)?;
+    let (mut finder, mut left_out) = (Finder::default(), 0);
+    let unfinished = folder.join("temp-copy.aof");
+    for file in &files {
+        finder.begin_file(&if manifest.is_some() {
+            name_of(file).to_string_lossy()
+        } else {
+            "".into()
+        });
+        let draft = Draft::write(&unfinished, SHARED, b"").map_err(failed)?;
+        copy_file(file, draft.file(), Checksums::Required, &mut |offset, args| {
+            finder.take(offset, None, args);
+            let goes = chosen.iter().any(|deletion| finder.is_part(deletion, offset, args));
+            left_out += usize::from(goes);
+            !goes
+        })?;
+        let name = if manifest.is_some() { name_of(file) } else { OsStr::new("appendonly.aof") };
+        draft.commit(&folder.join(name)).map_err(failed)?;
+    }
+    if let Some(manifest) = manifest {
+        let written = Draft::write(&unfinished, SHARED, &manifest.render(true));
+        written
+            .and_then(|it| it.commit(&folder.join("appendonly.aof.manifest")))
+            .map_err(failed)?;
+    }
+    sync_parent(&folder).map_err(failed)?;
+    Ok(format!(
+        "{0} has the AOF without {1}. The original is unchanged.\nStart a single server on it: `larder server --dir {0} --appendonly yes`",
+        to.display(),
+        crate::up::plural(left_out, "command")
+    ))
+}
+
+/// The deletion at an offset, which may be given as `FILE:OFFSET`.
+fn choose<'d>(found: &'d [Deletion], wanted: &str) -> Result<&'d Deletion, String> {
+    let is_it = |it: &&Deletion| {
+        wanted == it.offset.to_string() || wanted == format!("{}:{}", it.file, it.offset)
+    };
+    match found.iter().filter(is_it).collect::<Vec<_>>()[..] {
+        [deletion] => Ok(deletion),
+        [] => Err(format!(
+            "No flush or mass deletion begins at offset {wanted}. Run the check without --without to list them."
+        )),
+        [first, ..] => Err(format!(
+            "Several files have one at that offset. Name the file too, as in {}:{wanted}.",
+            first.file
+        )),
+    }
+}
+
+/// Gives the files new checksums in place. None is replaced before all have been read.
+pub fn fix_checksums(path: &Path) -> Result<String, String> {
+    let failed = |error: io::Error| format!("{}: {error}", path.display());
+    let (manifest, files) = parts(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    crate::discard_aof::refuse_in_use(
+        std::path::absolute(path).map_err(failed)?.parent().unwrap_or(path),
+        &files,
+    )?;
+    let names: Vec<_> = files.iter().map(|file| file.with_added_extension("new")).collect();
+    let manifest_name = path.with_added_extension("new");
+    let mut drafts = Vec::new();
+    for (file, name) in files.iter().zip(&names) {
+        let draft = Draft::write(name, SHARED, b"").map_err(failed)?;
+        copy_file(file, draft.file(), Checksums::Ignored, &mut |_, _| true).map_err(|reason| {
+            format!(
+                "{reason}\nNothing was changed. Edit whole commands, and keep the line endings."
+            )
+        })?;
+        drafts.push((draft, file.as_path()));
+    }
+    if let Some(manifest) = manifest {
+        drafts.push((
+            Draft::write(&manifest_name, SHARED, &manifest.render(true)).map_err(failed)?,
+            path,
+        ));
+    }
+    for (draft, target) in drafts {
+        keep_owner(draft.file(), target).and_then(|()| draft.commit(target)).map_err(failed)?;
+    }
+    Ok(format!(
+        "{}: the checksums fit its commands now. A server that loads it begins a new replication history.",
+        path.display()
+    ))
+}
+
+/// The server must still be able to write a file that root has repaired.
+fn keep_owner(file: &File, original: &Path) -> io::Result<()> {
+    use std::os::unix::fs::{MetadataExt, fchown};
+    let about = original.metadata()?;
+    fchown(file, Some(about.uid()), Some(about.gid()))?;
+    file.set_permissions(about.permissions())
+}
