@@ -111,11 +111,12 @@ def single(site: Site) -> None:
     assert "hides or protects /home" in machine.run("echo 'dir /home' > /etc/larder/other.conf; larder check /etc/larder/other.conf")
     print("  the unit waits for a late address, and writes to another folder and a log file")
 
-    machine.run("apt-get purge -y larder")
+    machine.run("mkdir -p /var/lib/larder-backup; echo kept > /var/lib/larder-backup/manifest.json; apt-get purge -y larder")
+    machine.run("grep -q kept /var/lib/larder-backup/manifest.json && rm -r /var/lib/larder-backup")
     left = machine.run("find /etc /usr /var/lib /var/log -name '*larder*'")
     assert not left, left
     machine.pull_plug()
-    print("  a purge leaves nothing")
+    print("  a purge leaves nothing but the backups")
 
 
 def neighbour(site: Site) -> None:

@@ -138,7 +138,7 @@ impl Info {
 }
 
 /// The size of a node's keys in both tiers.
-fn data_bytes(info: &Info, limit: u64) -> u64 {
+pub fn data_bytes(info: &Info, limit: u64) -> u64 {
     let other = own_bytes(info, limit) + info.number("mem_replication_backlog").unwrap_or(0);
     let in_memory = if info.keys() == 0 { 0 } else { info.counted_memory().saturating_sub(other) };
     in_memory + info.cold_bytes()
@@ -205,10 +205,19 @@ impl Room {
     /// The `maxmemory` that the node needs to take `incoming`, if its own is too low. `at_once` bytes of it cannot be evicted
     /// while they arrive.
     pub fn limit_needed(&self, incoming: Amount, at_once: u64) -> Option<u64> {
-        let kept = self.unevictable(self.held) + self.unevictable(incoming).max(at_once);
-        let needed = self.fixed + self.memory_for(kept, self.held.plus(incoming));
+        let needed = self.needed(incoming, at_once);
         let limit = needed + needed / (MARGIN_SHARE - 1);
         (limit > self.limit).then_some(limit)
+    }
+
+    /// The same without a margin, for keys that were measured.
+    pub fn exact_limit_needed(&self, incoming: Amount) -> Option<u64> {
+        Some(self.needed(incoming, 0)).filter(|needed| *needed > self.limit)
+    }
+
+    fn needed(&self, incoming: Amount, at_once: u64) -> u64 {
+        let kept = self.unevictable(self.held) + self.unevictable(incoming).max(at_once);
+        self.fixed + self.memory_for(kept, self.held.plus(incoming))
     }
 
     /// The bytes that the node evicts when it takes `incoming`.

@@ -29,6 +29,9 @@ use crate::record::{Raw, Record, RecordMut, RecordRef};
 
 const ADDRESS: u64 = (1 << 48) - 1;
 const MARK_SHIFT: u32 = 48;
+/// Bytes that a table spends on a key besides its record.
+pub const BYTES_PER_KEY: usize = 12;
+
 /// Grow when there are more records than this many per bucket, on average.
 const FILL_MAX: usize = 6;
 /// Shrink below this many per bucket.

@@ -1,7 +1,7 @@
 //! The manifest of a backup: which files it has, which slots each of them stands for, their checksums, and the users and options.
 //! It must never know files or servers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use larder_base::sort::CompactSort;
 use larder_base::{DatabaseSet, Slot};
@@ -29,6 +29,9 @@ pub struct Manifest {
     pub created_ms: i64,
     /// Together they have each slot once.
     pub shards: Vec<Shard>,
+    /// The names of the cluster or server that it is of. Backups before 0.8 have none.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub origin: BTreeSet<String>,
     /// The cluster was in no-loss mode. Releases before 0.7 neither write nor read this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_loss: bool,
@@ -93,6 +96,9 @@ pub struct Shard {
     pub keys: u64,
     /// The node that sent the snapshot, for people to read.
     pub source: String,
+    /// The bytes that its keys and indexes took on that node, if that ran Larder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_bytes: Option<u64>,
 }
 
 impl Manifest {
@@ -105,6 +111,7 @@ impl Manifest {
             version: VERSION,
             created_ms,
             shards,
+            origin: BTreeSet::new(),
             no_loss: false,
             unsharded_databases: Vec::new(),
             settings,
@@ -240,6 +247,7 @@ mod tests {
             slots: slots.to_vec(),
             keys: 7,
             source: "node".to_owned(),
+            memory_bytes: Some(4000),
         };
         Manifest::new(
             1_700_000_000_000,

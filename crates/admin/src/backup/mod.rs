@@ -5,6 +5,7 @@ pub mod age;
 pub(crate) mod files;
 pub mod manifest;
 mod ordinary;
+pub(crate) mod origin;
 pub(crate) mod place;
 pub(crate) mod series;
 pub(crate) mod settings;
@@ -23,6 +24,7 @@ use crate::info::Info;
 use crate::operation::{Failure, Outcome, Plan, Session, Task};
 use crate::survey::Survey;
 use manifest::{Manifest, Settings};
+use origin::Origin;
 pub use place::Place;
 use series::State;
 use snapshots::Files;
@@ -43,6 +45,9 @@ pub fn backup(
     stamp::await_steady(session)?;
     let settings = settings::collect(session, &mut warnings)?;
     let survey = session.survey();
+    if keep.is_none() {
+        require_replaceable(folder, &Origin::of(survey), total(survey, |info| Some(info.keys())))?;
+    }
     let source = |owner: &Node| match snapshots::sources(survey, owner).first() {
         Some(replica) if *replica != owner.address => format!("replica {replica}"),
         _ => format!("primary {}", owner.address),
@@ -51,7 +56,7 @@ pub fn backup(
     let keys = counted(total(survey, |info| Some(info.keys())), "key");
     let mut text = format!("Save {keys} in {folder}, with a snapshot from {}", sources.join(", "));
     if let Some(keep) = keep {
-        text += &format!("; then delete all backups there but the newest {keep}");
+        text += &format!("; then delete all its backups there but the newest {keep}");
     }
     let task = Task::new(text, |session| save(session, folder, keep, &settings));
     session.execute(&Plan { tasks: vec![task], warnings })
@@ -94,6 +99,20 @@ fn warnings(folder: &Place, keep: Option<NonZeroUsize>) -> Result<Vec<String>, F
     Ok(warnings)
 }
 
+/// Refuses to replace the backup in a folder by one with so many keys, if that would destroy the last copy of its data.
+fn require_replaceable(folder: &Place, origin: &Origin, keys: u64) -> Result<(), Failure> {
+    let State::Complete(earlier) = series::state(folder, &folder.names()?)? else { return Ok(()) };
+    let held = counted(earlier.keys(), "key");
+    let problem = if !origin.has_made(&earlier) && earlier.keys() > 0 {
+        format!("{folder} holds a backup of another cluster or server, with {held}.")
+    } else if !origin::replaces(keys, earlier.keys()) {
+        format!("{folder} holds a backup of {held}, and the new one would have only {keys}.")
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(problem).advise("Name another folder, or add --keep 1, which spares that backup. To give it up, delete it first."))
+}
+
 fn save(
     session: &mut Session,
     folder: &Place,
@@ -120,12 +139,20 @@ fn save(
     let own = if keep.is_some() { folder.join(&series::name(created_ms)) } else { folder.clone() };
     own.create_folder()?;
     let mut files = Files { folder: own.clone(), created_ms, names: Vec::new() };
-    let shards = snapshots::collect(session, &mut files).inspect_err(|_| {
+    let origin = Origin::of(session.survey());
+    let collected = snapshots::collect(session, &mut files).and_then(|shards| {
+        let manifest = Manifest::new(created_ms, shards, settings.clone());
+        // The source may have been emptied since the plan was made.
+        let checked =
+            keep.map_or_else(|| require_replaceable(folder, &origin, manifest.keys()), |_| Ok(()));
+        checked.map(|()| manifest)
+    });
+    let mut manifest = collected.inspect_err(|_| {
         // What cannot be deleted now is a leftover for the next run.
         let _ = files.names.iter().try_for_each(|name| own.join(name).remove());
         keep.inspect(|_| own.remove_folder_if_empty());
     })?;
-    let mut manifest = Manifest::new(created_ms, shards, settings.clone());
+    manifest.origin = origin.names.clone();
     manifest.no_loss = session.layout().is_no_loss;
     manifest.set_unsharded(session.layout().unsharded());
     // The files stay if this fails, because a store may have accepted the manifest without saying so.
@@ -140,7 +167,9 @@ fn save(
         .and_then(|()| series::remove_shard_files(folder, |it| is_left(it) || is_replaced(it)))
         .and_then(|()| {
             let Some(keep) = keep else { return Ok(()) };
-            series::prune(folder, created_ms, keep, &mut |text| session.operator.note(text))
+            series::prune(folder, (&origin, &manifest), keep, &mut |text| {
+                session.operator.note(text)
+            })
         });
     tidied.map_err(|failure| {
         let problem = format!("The backup is complete, but older files remain. {failure}");

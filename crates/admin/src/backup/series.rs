@@ -9,7 +9,9 @@ use std::num::NonZeroUsize;
 
 use larder_base::sort::CompactSort;
 
+use super::counted;
 use super::manifest::{self, Manifest};
+use super::origin::{Origin, replaces};
 use super::place::{DRAFT_ENDING, Names, Place};
 use crate::operation::Failure;
 
@@ -140,17 +142,34 @@ pub fn abort_uploads(folder: &Place, before_ms: i64) -> Result<u64, Failure> {
     })
 }
 
-/// Keeps the backup of this time and the newest others, `keep` in all, and deletes the rest. Reports each step to `note`.
+/// Keeps the new backup and the newest others of its origin, `keep` in all, and deletes the rest of those. One more stays if it is the
+/// last one from before the source was emptied. Reports each step to `note`.
 pub fn prune(
     folder: &Place,
-    created_ms: i64,
+    (origin, new): (&Origin, &Manifest),
     keep: NonZeroUsize,
     note: &mut dyn FnMut(&str),
 ) -> Result<(), Failure> {
-    let (own, mut kept) = (name(created_ms), 1);
+    let (own, mut kept, mut most_keys) = (name(new.created_ms), 1, new.keys());
     for member in members(folder, &folder.names()?)?.iter().filter(|member| member.name != own) {
         match member.state()? {
-            State::Complete(_) if kept < keep.get() => kept += 1,
+            State::Complete(other) if !origin.has_made(&other) => {
+                note(&format!(
+                    "The backup in {} is of another cluster or server, and stays.",
+                    member.folder
+                ));
+            }
+            State::Complete(older) if kept < keep.get() => {
+                (kept, most_keys) = (kept + 1, most_keys.max(older.keys()));
+            }
+            State::Complete(older) if !replaces(most_keys, older.keys()) => {
+                note(&format!(
+                    "The backup in {} stays, because it has {} and no newer one has more than {most_keys}.",
+                    member.folder,
+                    counted(older.keys(), "key")
+                ));
+                most_keys = older.keys();
+            }
             State::Complete(_) => {
                 member.delete()?;
                 note(&format!("Deleted the older backup in {}.", member.folder));

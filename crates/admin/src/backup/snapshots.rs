@@ -18,6 +18,7 @@ use super::stamp::{self, Stamp};
 use super::transfer::{self, Position};
 use super::{counted, ordinary};
 use crate::info::Info;
+use crate::memory::data_bytes;
 use crate::operation::{Failure, Session};
 use crate::survey::Survey;
 
@@ -142,6 +143,7 @@ struct Job {
 struct Fetched {
     /// A description of the node that sent it.
     source: String,
+    memory_bytes: Option<u64>,
     checksum: Checksum,
 }
 
@@ -231,11 +233,21 @@ impl Job {
         drop(incoming);
         let checksum = sink.checksum();
         copied.and_then(|()| sink.inner.finish()).map_err(Broken::Sink)?;
-        Ok(Some(Fetched { source: format!("{address}, {}", info.product()), checksum }))
+        let is_larder = !info.text("larder_version").is_empty();
+        let memory_bytes =
+            is_larder.then(|| data_bytes(&info, info.memory_limit().unwrap_or(u64::MAX)));
+        Ok(Some(Fetched {
+            source: format!("{address}, {}", info.product()),
+            memory_bytes,
+            checksum,
+        }))
     }
 
     /// Reads the file back as a restore would, and compares it with what was sent.
-    fn verify(&self, Fetched { source, checksum }: Fetched) -> Result<Shard, Failure> {
+    fn verify(
+        &self,
+        Fetched { source, memory_bytes, checksum }: Fetched,
+    ) -> Result<Shard, Failure> {
         let (file, slots) = (self.file.clone(), self.stamp.slots.clone());
         let unsharded = self.stamp.unsharded;
         Snapshot { file, slots, unsharded, checksum: Some(checksum.clone()) }.visit(|content| {
@@ -250,6 +262,7 @@ impl Job {
             slots: self.stamp.slots.ranges().map(|range| range.into_inner()).collect(),
             keys: self.verified_keys.load(Ordering::Relaxed),
             source,
+            memory_bytes,
         })
     }
 }

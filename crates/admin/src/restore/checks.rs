@@ -8,22 +8,22 @@ use larder_persist::rdb;
 use larder_remote::Connection;
 use larder_store::Thresholds;
 
+use super::room::Demand;
 use super::source::Source;
-use super::{Existing, in_batches, now, primaries, values};
+use super::{Existing, in_batches, now, values};
 use crate::backup::settings::Map;
 use crate::backup::{counted, total};
 use crate::info::{Evicts, Info};
-use crate::memory::{Amount, Room, mib};
 use crate::operation::{CROSS_SLOT_WARNING, Failure, Session};
 use crate::{kept, replies};
 
 /// The value of a node's option while the keys arrive; `None` if the node lacks it, or refuses CONFIG.
-fn option(session: &mut Session, planned: &Map, id: NodeId, name: &str) -> Option<String> {
+pub fn option(session: &mut Session, planned: &Map, id: NodeId, name: &str) -> Option<String> {
     planned.get(name).cloned().or_else(|| session.option(id, name).ok().flatten())
 }
 
 /// A node's INFO with the policy that it has while the keys arrive.
-fn with_policy(info: &Info, planned: &Map) -> Info {
+pub fn with_policy(info: &Info, planned: &Map) -> Info {
     let mut info = info.clone();
     if let Some(policy) = planned.get("maxmemory-policy") {
         info.assume("maxmemory_policy", policy.clone());
@@ -38,16 +38,18 @@ pub fn require_fit(
     source: &Source,
     existing: Existing,
     planned: &Map,
+    ignores_size: bool,
 ) -> Result<Vec<String>, Failure> {
     let (survey, mut warnings) = (session.survey().clone(), Vec::new());
     // A server that refuses CONFIG still refuses kept keys that do not fit.
     let groups = option(session, planned, survey.seed, key_groups::OPTION);
     let rules = groups.as_deref().and_then(kept::rules);
     let expendable = groups.as_deref().and_then(kept::expendable);
-    let kept = match (&rules, &expendable) {
+    let grouped = match (&rules, &expendable) {
         (None, None) => SlotTable::default(),
         _ => source.grouped_bytes(rules.as_ref(), expendable.as_ref(), now())?,
     };
+    let mut demand = Demand { source, grouped, planned, existing, ignores_size, overwritten: None };
     for owner in survey.layout.owners() {
         let address = &owner.address;
         if survey.layout.is_standalone && survey.seed != owner.id {
@@ -57,7 +59,7 @@ pub fn require_fit(
                 failure.advise("Name the primary, or promote the replica with REPLICAOF NO ONE.")
             );
         }
-        warnings.extend(require_room(session, source, &kept, owner, existing, planned)?);
+        warnings.extend(demand.require_room(session, owner)?);
         require_lengths(session, source, owner, planned)?;
         require_features(session.pool.connection(address)?, source)?;
     }
@@ -110,53 +112,21 @@ fn require_no_kept_keys(source: &Source) -> Result<(), Failure> {
         .advise(format!("Raise its maxmemory, or first set its key-groups to \"{groups}\".")))
 }
 
-fn require_room(
-    session: &mut Session,
-    source: &Source,
-    kept: &SlotTable<Amount>,
-    owner: &Node,
-    existing: Existing,
-    planned: &Map,
-) -> Result<Option<String>, Failure> {
-    let address = &owner.address;
-    let Some(info) = session.survey().info(owner.id) else { return Ok(None) };
-    let info = with_policy(info, planned);
-    let Some(room) = Room::of(&info, session.pool.connection(address)?)? else { return Ok(None) };
-    let sizes = owner.slots.iter().map(|slot| source.slot_bytes[slot].plus(kept[slot]));
-    let incoming = sizes.fold(Amount::default(), Amount::plus);
-    let (size, limit) = (mib(incoming.all), mib(room.limit));
-    let tier = match room.disk {
-        0 => String::new(),
-        disk => format!(" with {} on disk", mib(disk)),
-    };
-    let is_merge = existing == Existing::Merge || source.scope.is_partial();
-    // Even a merge may overwrite every key that the target holds.
-    let emptied = Room { held: Amount::default(), ..room };
-    // The files hold the original bytes, which say nothing about the size of compressed values.
-    let compression = option(session, planned, owner.id, "value-compression");
-    let is_plain = compression.is_none_or(|method| method == "no");
-    let needed = match is_merge && info.is_full() {
-        true => room.limit_needed(incoming, 0),
-        false => emptied.limit_needed(if is_plain { incoming } else { Amount::default() }, 0),
-    };
-    if let Some(needed) = needed {
-        let problem = format!(
-            "The keys for {address} need about {size}. They do not fit below its maxmemory of {limit}{tier}, and its maxmemory-policy cannot evict enough."
-        );
-        return Err(Failure::new(problem).advise(emptied.advice(needed, incoming)));
+/// Refuses to replace the `held` keys by none, and a selection that finds none.
+pub fn require_keys(source: &Source, existing: Existing, held: u64) -> Result<(), Failure> {
+    if source.keys > source.expired
+        || !(source.scope.is_selection() || (existing == Existing::Replace && held > 0))
+    {
+        return Ok(());
     }
-    let room = if is_merge { room } else { emptied };
-    if room.limit_needed(incoming, 0).is_some() {
-        return Ok(Some(format!(
-            "Unless compression or overwritten keys make room, the {size} for {address} exceed its {}, and the restore stops halfway.",
-            room.limits()
-        )));
-    }
-    let (evicted, bound) =
-        (room.evicted(incoming), if is_merge || !is_plain { "up to" } else { "about" });
-    Ok((evicted > 0).then(|| {
-        format!("Node {address} will evict {bound} {} while it takes {size}.", mib(evicted))
-    }))
+    let problem = match source.scope.is_selection() {
+        true => "The files hold no such key that has not expired.".to_owned(),
+        false => format!(
+            "The files hold no key that has not expired, and the target would lose its {}.",
+            counted(held, "key")
+        ),
+    };
+    Err(Failure::new(problem).advise("Name the subfolder of an older backup. If that is what you want, add --allow-empty-source."))
 }
 
 fn require_lengths(
@@ -211,7 +181,8 @@ pub fn require_nothing_else(session: &mut Session, source: &Source) -> Result<()
         Failure::new(format!("The target holds other data: {what}."))
             .advise("Add --replace to delete all of its data first, or --merge to overwrite only what has the same name.")
     };
-    for address in primaries(session.survey()).into_iter().filter(|_| !source.libraries.is_empty())
+    for address in
+        source.scope.primaries(session).into_iter().filter(|_| !source.libraries.is_empty())
     {
         let libraries = session.pool.call(&address, &["FUNCTION", "LIST", "WITHCODE"])?;
         for library in replies::items(&libraries) {

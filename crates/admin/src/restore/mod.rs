@@ -9,8 +9,9 @@ mod databases;
 mod groups;
 mod indexes;
 mod options;
-mod own_keys;
 mod region;
+mod room;
+mod scope;
 mod settings;
 mod source;
 mod users;
@@ -25,12 +26,14 @@ use larder_cluster::layout::{Address, Health};
 use larder_persist::rdb::Entry;
 use larder_remote::{Connection, Error};
 
+use crate::backup::origin::Origin;
 use crate::backup::settings::Map;
 use crate::backup::{Place, age, counted, now, stamp, total};
 use crate::info::Info;
+use crate::memory::mib;
 use crate::operation::{Failure, Outcome, Plan, Session, Task};
 use crate::survey::Survey;
-use own_keys::Scope;
+use scope::Scope;
 use source::Source;
 pub use verify::verify;
 
@@ -71,6 +74,14 @@ pub struct Wanted<'a> {
     pub data: Option<Existing>,
     /// The target is a region, and only the keys that never leave it are written or deleted.
     pub only_own_keys: bool,
+    /// Only the keys of the shard of this node are written or deleted.
+    pub only_shard: Option<&'a str>,
+    /// Only the keys that match one of these patterns are, if there are any.
+    pub only_matching: &'a [String],
+    /// The restore begins even if the keys seem too large for the target.
+    pub ignores_size: bool,
+    /// Files without keys may replace the target's data.
+    pub allows_empty_source: bool,
     /// The users of the backup, with their limits.
     pub users: Extent<'a>,
     /// The options of the backup, with its key groups.
@@ -92,6 +103,10 @@ impl Wanted<'_> {
         Wanted {
             data: Some(existing),
             only_own_keys: false,
+            only_shard: None,
+            only_matching: &[],
+            ignores_size: false,
+            allows_empty_source: false,
             users: Extent::Nothing,
             options: Extent::Nothing,
             old_logins: false,
@@ -132,7 +147,7 @@ pub fn restore(
             let mut early = databases::plan(session, source, wanted)?;
             early.tasks.extend(before_keys.tasks);
             early.warnings.extend(before_keys.warnings);
-            plan_data(session, source, existing, early, &early_options)?
+            plan_data(session, source, (existing, wanted), early, &early_options)?
         }
         None => before_keys,
     };
@@ -158,7 +173,8 @@ fn open(session: &mut Session, places: &[Place], wanted: Wanted<'_>) -> Result<S
     session.operator.progress("Verifying the files.");
     let survey = session.survey().clone();
     let unsharded = &|saved| databases::of_target(&survey, wanted, saved);
-    let scope = if wanted.only_own_keys { Scope::own_keys(session)? } else { Scope::default() };
+    let (scope, origin) = (Scope::of(session, wanted)?, Origin::of(&survey));
+    let places = (places, Some(&origin));
     let source = match wanted.data {
         Some(_) => {
             let progress = &mut |text: &str| session.operator.progress(text);
@@ -178,11 +194,11 @@ fn open(session: &mut Session, places: &[Place], wanted: Wanted<'_>) -> Result<S
 fn plan_data<'a>(
     session: &mut Session,
     source: &'a Source,
-    existing: Existing,
+    (existing, wanted): (Existing, Wanted<'_>),
     settings: Plan<'static>,
     planned: &Map,
 ) -> Result<Plan<'a>, Failure> {
-    let evictions = checks::require_fit(session, source, existing, planned)?;
+    let evictions = checks::require_fit(session, source, existing, planned, wanted.ignores_size)?;
     let region_warnings = region::check(session, source, existing)?;
     if existing == Existing::Refuse {
         let checked = checks::require_nothing_else(session, source);
@@ -191,7 +207,11 @@ fn plan_data<'a>(
     let (terms, evicted) =
         (terms(session.survey()), total(session.survey(), |info| info.number("evicted_keys")));
     let held = source.scope.held(session)?;
-    let shards = counted(terms.len() as u64, "shard");
+    let shards = if wanted.only_shard.is_some() { 1 } else { terms.len() as u64 };
+    let shards = counted(shards, "shard");
+    if !wanted.allows_empty_source {
+        checks::require_keys(source, existing, held)?;
+    }
 
     let mut plan = Plan { tasks: Vec::new(), warnings: region_warnings };
     plan.warnings.extend(source.warnings.iter().cloned());
@@ -204,9 +224,15 @@ fn plan_data<'a>(
             counted(source.expired, "key")
         ));
     }
+    if source.has_ttls {
+        plan.warnings.push(
+            "Cached values that were invalidated after the files were written come back, and are served until their TTL ends.".to_owned(),
+        );
+    }
     if existing == Existing::Replace {
         let text = format!(
-            "Delete all functions and {} of the target, which holds {}",
+            "Delete {}{} of the target, which holds {}",
+            if source.scope.is_selection() { "" } else { "all functions and " },
             source.scope.subject(),
             counted(held, "key")
         );
@@ -222,17 +248,23 @@ fn plan_data<'a>(
             .map(|name| name.escape_debug().to_string())
             .collect::<Vec<_>>()
             .join(", ");
-        let text = format!("Load these function libraries on each primary: {names}");
+        let text = format!(
+            "Load these function libraries on {}: {names}",
+            wanted.only_shard.map_or("each primary", |_| "the shard's primary")
+        );
         plan.tasks.push(Task::new(text, |session| load_libraries(session, source)));
     }
-    let indexes = indexes::plan(session, source, existing)?;
-    plan.tasks.extend(indexes.tasks);
-    plan.warnings.extend(indexes.warnings);
+    if !source.scope.is_selection() {
+        let indexes = indexes::plan(session, source, existing)?;
+        plan.tasks.extend(indexes.tasks);
+        plan.warnings.extend(indexes.warnings);
+    }
     let keys = counted(source.keys - source.expired, "key");
     let overwriting = if existing == Existing::Merge { ", over keys of the same name" } else { "" };
     let text = format!(
-        "Write {keys} from {} to {shards}{overwriting}",
-        counted(source.files() as u64, "file")
+        "Write {keys} from {} to {shards}{overwriting}; they take about {}",
+        counted(source.files() as u64, "file"),
+        mib(source.memory_bytes())
     );
     plan.tasks.push(Task::new(text, move |session| {
         // Clients may have written while the operator read the plan.
@@ -284,21 +316,23 @@ fn connection<'s>(
 
 fn flush(session: &mut Session, scope: &Scope) -> Result<(), Failure> {
     scope.require_unchanged(session)?;
-    for address in primaries(session.survey()) {
+    for address in scope.primaries(session) {
         let connection = connection(session, &address)?;
         // The memory must be free before the new keys arrive.
         match Info::parse(&connection.text(&["INFO"])?).is_region() {
-            true if scope.is_partial() => scope.flush(connection)?,
+            _ if scope.is_partial() => scope.flush(connection)?,
             true => region::flush(connection)?,
             false => drop(connection.call(&["FLUSHALL", "SYNC"])?),
         }
-        connection.call(&["FUNCTION", "FLUSH"])?;
+        if !scope.is_selection() {
+            connection.call(&["FUNCTION", "FLUSH"])?;
+        }
     }
     Ok(())
 }
 
 fn load_libraries(session: &mut Session, source: &Source) -> Result<(), Failure> {
-    for address in primaries(session.survey()) {
+    for address in source.scope.primaries(session) {
         for code in source.libraries.values() {
             connection(session, &address)?.call(&[
                 b"FUNCTION".as_slice(),

@@ -77,6 +77,8 @@ pub fn choose(
         _ if wanted.data == Some(Existing::Merge) || saved_groups.is_none() => Winners::All,
         Extent::All => Winners::None,
         _ if chosen.contains_key(key_groups::OPTION) => Winners::All,
+        // The keys that arrive depend on the backup's groups, and none of the target's keys stays.
+        _ if wanted.data.is_some() && !wanted.only_own_keys => Winners::None,
         _ => Winners::Keeping,
     };
     let groups = (!matches!(wanted.options, Extent::Declared(_))).then(|| {

@@ -10,7 +10,7 @@ use larder_store::Typed;
 use larder_store::ValueRef;
 use larder_store::value::module::json::Document;
 
-use super::own_keys::{OFFER, settings_of};
+use super::scope::{OFFER, settings_of};
 use super::source::Source;
 use super::{Existing, values};
 use crate::backup::{counted, now};
@@ -41,7 +41,7 @@ pub fn check(
     source: &Source,
     existing: Existing,
 ) -> Result<Vec<String>, Failure> {
-    if source.scope.is_partial() {
+    if source.scope.is_local() {
         let keys = counted(source.left_out, "key");
         return Ok(vec![format!(
             "Left out because of a shared or invalidate prefix: {keys}. No other region is changed, unless the target has to evict shared keys."
@@ -90,7 +90,7 @@ pub fn check(
 pub fn offer_own_keys(session: &Session, source: &Source, failure: Failure) -> Failure {
     let survey = session.survey();
     let mut owners = survey.layout.owners().filter_map(|node| survey.info(node.id));
-    if source.scope.is_partial() || !owners.any(Info::is_region) {
+    if source.scope.is_local() || !owners.any(Info::is_region) {
         return failure;
     }
     let advice = format!("{OFFER} {}", failure.advice());

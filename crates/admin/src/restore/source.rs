@@ -7,24 +7,23 @@ use std::hash::{BuildHasher, RandomState};
 use larder_base::{DatabaseSet, Millis, Slot, SlotTable};
 use larder_cluster::SlotSet;
 use larder_persist::rdb::Entry;
-use larder_store::ValueRef;
 use larder_store::expendable::Expendable;
 use larder_store::kept::Kept;
 use larder_store::keyspace::tags::names;
+use larder_store::{Record, ValueRef, table};
 
-use super::own_keys::Scope;
+use super::scope::Scope;
 use super::{values, whole};
 use crate::backup::files::{Checksum, Content, Snapshot};
 use crate::backup::manifest::{self, Manifest, Shard};
+use crate::backup::origin::{Origin, replaces};
 use crate::backup::series::{self, State};
 use crate::backup::{Place, counted};
 use crate::indexes::Definition;
-use crate::memory::Amount;
+use crate::memory::{Amount, share};
 use crate::operation::Failure;
 use crate::storage::movable_bytes;
 
-/// The memory that a key takes besides its name and its value: the head of its record, and its place in a table.
-const KEY_OVERHEAD: usize = 48;
 /// Progress is reported after this many keys.
 const REPORT_KEYS: u64 = 4096;
 
@@ -50,6 +49,10 @@ pub struct Source {
     pub has_field_ttl: bool,
     /// Some keys are cache entries with tags.
     pub has_tags: bool,
+    /// Some keys have a TTL, as those of a cache do.
+    pub has_ttls: bool,
+    /// The memory of all keys in the files, also of those that are left out.
+    all_bytes: u64,
     /// The length of the longest argument that cannot be split, and its key.
     pub longest: (usize, Vec<u8>),
     /// The source code of each library of functions, by name.
@@ -66,6 +69,9 @@ pub struct Backup {
     /// What it holds.
     pub manifest: Manifest,
 }
+
+/// The places to read, and the target, whose own backups are preferred in a folder that several share.
+pub type Places<'a> = (&'a [Place], Option<&'a Origin>);
 
 /// A file to read, with the number of its keys if a manifest states it.
 struct Listed {
@@ -94,7 +100,7 @@ impl Listed {
 impl Source {
     /// Reads backups, folders of RDB files and single RDB files. `unsharded` turns the backups' list into that of the target.
     pub fn verify(
-        places: &[Place],
+        places: Places<'_>,
         scope: Scope,
         now: Millis,
         unsharded: &dyn Fn(DatabaseSet) -> DatabaseSet,
@@ -134,11 +140,11 @@ impl Source {
     }
 
     /// Reads only the manifests. The result has no keys and no functions.
-    pub fn without_data(places: &[Place]) -> Result<Source, Failure> {
+    pub fn without_data(places: Places<'_>) -> Result<Source, Failure> {
         Ok(Source::find(places)?.0)
     }
 
-    fn find(places: &[Place]) -> Result<(Source, Vec<Listed>), Failure> {
+    fn find((places, target): Places<'_>) -> Result<(Source, Vec<Listed>), Failure> {
         let mut source = Source {
             snapshots: Vec::new(),
             locks: Vec::new(),
@@ -152,6 +158,8 @@ impl Source {
             databases: BTreeSet::new(),
             has_field_ttl: false,
             has_tags: false,
+            has_ttls: false,
+            all_bytes: 0,
             longest: (0, Vec::new()),
             libraries: BTreeMap::new(),
             indexes: Vec::new(),
@@ -160,7 +168,7 @@ impl Source {
         let mut listed = Vec::new();
         for place in places {
             match place.is_folder()? {
-                true => listed.extend(source.list(place)?),
+                true => listed.extend(source.list(place, target)?),
                 false => listed.push(Listed::plain(place.clone())),
             }
         }
@@ -168,14 +176,32 @@ impl Source {
     }
 
     /// The snapshots of the newest complete backup in a folder, or else its plain RDB files.
-    fn list(&mut self, folder: &Place) -> Result<Vec<Listed>, Failure> {
+    fn list(&mut self, folder: &Place, target: Option<&Origin>) -> Result<Vec<Listed>, Failure> {
         self.locks.extend(folder.lock(File::try_lock_shared)?);
         let names = folder.names()?;
         let mut incomplete =
             names.files.iter().any(|name| manifest::is_shard_file(name)).then(|| folder.clone());
-        for member in series::members(folder, &names)? {
-            match member.state()? {
+        let members = series::members(folder, &names)?.into_iter();
+        let members =
+            members.map(|it| Ok((it.state()?, it))).collect::<Result<Vec<_>, Failure>>()?;
+        let complete = members.iter().filter_map(|(state, member)| match state {
+            State::Complete(manifest) => Some((manifest.clone(), member.folder.clone())),
+            State::Incomplete | State::Empty | State::Unknown(_) => None,
+        });
+        let (own, others): (Vec<_>, Vec<_>) =
+            complete.partition(|(it, _)| target.is_some_and(|target| target.has_made(it)));
+        for (state, member) in members {
+            match state {
+                State::Complete(manifest)
+                    if !own.is_empty() && own.iter().all(|(it, _)| *it != manifest) =>
+                {
+                    self.warnings.insert(format!(
+                        "The newer backup in {} is of another cluster or server.",
+                        member.folder
+                    ));
+                }
                 State::Complete(manifest) => {
+                    self.compare_with_older(&manifest, if own.is_empty() { &others } else { &own });
                     let listed = |shard| Listed::of(shard, manifest.unsharded(), &member.folder);
                     let listed = manifest.shards.iter().map(listed).collect();
                     self.backups.push(Backup { folder: member.folder, manifest });
@@ -209,6 +235,57 @@ impl Source {
         Ok(listed)
     }
 
+    /// Warns if the operator may have meant another of these backups than the chosen one.
+    fn compare_with_older(&mut self, chosen: &Manifest, all: &[(Manifest, Place)]) {
+        let has_origin = |it: &Manifest| !it.origin.is_empty();
+        let is_foreign = |it: &Manifest| {
+            has_origin(it) && has_origin(chosen) && it.origin.is_disjoint(&chosen.origin)
+        };
+        if let Some((_, folder)) = all.iter().find(|(it, _)| is_foreign(it)) {
+            self.warnings.insert(format!(
+                "The folder has backups of several clusters or servers, and the newest is taken. To take another, name it, as in {folder}."
+            ));
+        }
+        if let Some((older, folder)) =
+            all.iter().find(|(it, _)| !replaces(chosen.keys(), it.keys()))
+        {
+            self.warnings.insert(format!(
+                "The newest backup has only {}, and the one in {folder} has {}.",
+                counted(chosen.keys(), "key"),
+                older.keys()
+            ));
+        }
+    }
+
+    /// About the memory that the keys will take.
+    pub fn memory_bytes(&self) -> u64 {
+        let measured = SlotSet::all().iter().map(|slot| self.slot_bytes[slot].all).sum();
+        self.recorded_share(false)
+            .map_or(measured, |(part, whole)| share(measured, part, whole).max(measured))
+    }
+
+    /// The memory that the backups' sources really took, and the size of their records, if the first says more about a target that
+    /// `compresses` or not. The records lack indexes and tags, and are not compressed.
+    pub fn recorded_share(&self, compresses: bool) -> Option<(u64, u64)> {
+        let manifests = || self.backups.iter().map(|backup| &backup.manifest);
+        let shards: Vec<&Shard> = manifests().flat_map(|it| &it.shards).collect();
+        let recorded: u64 = shards.iter().map(|shard| shard.memory_bytes).sum::<Option<u64>>()?;
+        let has_compressed = |it: &Manifest| {
+            it.settings
+                .options
+                .as_ref()
+                .and_then(|all| all.get("value-compression"))
+                .is_some_and(|method| method != "no")
+        };
+        let is_comparable =
+            shards.len() == self.files() && manifests().all(|it| has_compressed(it) == compresses);
+        let has_more = self.has_tags || !self.indexes.is_empty();
+        let recorded = if has_more { recorded } else { recorded.min(self.all_bytes) };
+        // The sources' figures include an estimate of what they need for themselves, so small ones say little.
+        let least = if compresses { 0 } else { self.all_bytes - self.all_bytes / 10 };
+        is_comparable.then_some((recorded.max(least), self.all_bytes))
+    }
+
     /// The databases that were unsharded where a backup was taken.
     pub fn saved_unsharded(&self) -> DatabaseSet {
         self.backups.iter().flat_map(|backup| backup.manifest.unsharded().iter()).collect()
@@ -235,12 +312,11 @@ impl Source {
                 && matches!(entry.value.as_ref(), ValueRef::Text(_))
                 && expendable.is_some_and(|rules| rules.has_string(db, &entry.key));
             if (is_kept || is_expendable) && !values::has_expired(&entry, now) {
-                let size = values::Size::of(&entry).map_err(Failure::new)?;
-                let bytes = (entry.key.len() + size.bytes + KEY_OVERHEAD) as u64;
                 let amount = &mut slots[self.unsharded.routing_slot(db, &entry.key)];
+                let (deadline, bytes) = (entry.deadline, memory_of(entry));
                 if is_kept {
                     amount.kept += bytes;
-                    amount.kept_with_ttl += entry.deadline.map_or(0, |_| bytes);
+                    amount.kept_with_ttl += deadline.map_or(0, |_| bytes);
                 } else {
                     amount.expendable += bytes;
                 }
@@ -271,7 +347,11 @@ impl Source {
         now: Millis,
     ) -> Result<(), String> {
         match content {
-            Content::Key(entry) if !self.scope.has(entry.db, &entry.key) => self.left_out += 1,
+            Content::Key(entry) if !self.scope.has(entry.db, &entry.key) => {
+                self.left_out += 1;
+                self.all_bytes += memory_of(entry);
+            }
+            Content::Library(_) if !self.scope.has_functions() => {}
             Content::Key(entry) if seen.as_mut().is_some_and(|seen| !seen.insert(&entry)) => {
                 return Err(format!(
                     "The key '{}' of {path} is in an earlier file too. Name one file for each shard, or restore the \
@@ -308,24 +388,33 @@ impl Source {
         self.keys += 1;
         if values::has_expired(&entry, now) {
             self.expired += 1;
+            self.all_bytes += memory_of(entry);
             return Ok(());
         }
         let size = values::Size::of(&entry)?;
-        let bytes = &mut self.slot_bytes[self.unsharded.routing_slot(entry.db, &entry.key)];
-        let all = (entry.key.len() + size.bytes + KEY_OVERHEAD) as u64;
-        let without_ttl = if entry.deadline.is_none() { all } else { 0 };
-        let movable = movable_bytes(entry.value.as_ref().type_name(), size.bytes as u64);
-        *bytes = bytes.plus(Amount { all, without_ttl, movable, ..Amount::default() });
         self.databases.insert(entry.db);
         self.has_field_ttl |= values::has_field_ttl(&entry.value);
         if let ValueRef::Text(text) = entry.value.as_ref() {
             self.has_tags |= names::of_entry(text).next().is_some();
         }
         if size.longest > self.longest.0 {
-            self.longest = (size.longest, entry.key);
+            self.longest = (size.longest, entry.key.clone());
         }
+        let bytes = &mut self.slot_bytes[self.unsharded.routing_slot(entry.db, &entry.key)];
+        let movable = movable_bytes(entry.value.as_ref().type_name(), size.bytes as u64);
+        let (has_ttl, all) = (entry.deadline.is_some(), memory_of(entry));
+        let without_ttl = if has_ttl { 0 } else { all };
+        *bytes =
+            bytes.plus(Amount { all, without_ttl, movable: movable.min(all), ..Amount::default() });
+        self.all_bytes += all;
+        self.has_ttls |= has_ttl;
         Ok(())
     }
+}
+
+/// The memory that a key takes on a server, measured by building its record.
+fn memory_of(Entry { key, value, deadline, .. }: Entry) -> u64 {
+    (Record::loaded(&key, value, deadline).as_ref().total_usage() + table::BYTES_PER_KEY) as u64
 }
 
 /// Adds the search indexes of a manifest or a file, if it has any.

@@ -1,6 +1,6 @@
 //! `larder check` for a backup: reads it as a restore would. It must never know servers.
 
-use super::own_keys::Scope;
+use super::scope::Scope;
 use super::source::Source;
 use crate::backup::{Place, age, counted, now};
 use crate::operation::Failure;
@@ -11,7 +11,7 @@ use crate::operation::Failure;
 /// A file is missing, damaged or unreadable.
 pub fn verify(place: &Place, progress: &mut dyn FnMut(&str)) -> Result<String, Failure> {
     let places = std::slice::from_ref(place);
-    let source = Source::verify(places, Scope::default(), now(), &|saved| saved, progress)?;
+    let source = Source::verify((places, None), Scope::default(), now(), &|saved| saved, progress)?;
     let head = match source.backups.first() {
         Some(backup) => format!(
             "{}: sound. A backup that is {} old, with {}",

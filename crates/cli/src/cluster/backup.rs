@@ -19,9 +19,9 @@ const STORE_HELP: &str = "For s3://, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS
 pub struct Backup {
     #[command(flatten)]
     target: Target,
-    /// A folder, or s3://BUCKET/PATH; without --keep, a backup that is already there is replaced
+    /// A folder, or s3://BUCKET/PATH; without --keep, the backup replaces the last one of this cluster
     folder: PathBuf,
-    /// Put the backup into a subfolder, verify it, and then delete all but the newest N backups
+    /// Put the backup into a subfolder, verify it, and then delete all but the newest N backups of this cluster
     #[arg(long, value_name = "N", value_parser = at_least_one)]
     keep: Option<NonZeroUsize>,
     /// Other nodes of the cluster, separated by commas, to ask if the first one is down
@@ -46,6 +46,18 @@ pub struct Restore {
     /// In a region, write and delete only its own keys, and leave those with a shared or invalidate prefix alone
     #[arg(long, conflicts_with = "no_data")]
     local: bool,
+    /// Write and delete only the keys of the shard of this node, such as one that was lost and rebuilt
+    #[arg(long, value_name = "NODE", conflicts_with = "no_data")]
+    shard: Option<String>,
+    /// Write and delete only the keys that match this pattern; may be repeated
+    #[arg(long = "match", value_name = "PATTERN", conflicts_with = "no_data")]
+    patterns: Vec<String>,
+    /// Begin even if the keys seem too large for the target's maxmemory
+    #[arg(long, conflicts_with = "no_data")]
+    ignore_size: bool,
+    /// Let --replace delete the target's keys although the files hold none
+    #[arg(long, conflicts_with = "no_data")]
+    allow_empty_source: bool,
     /// Also replace the users that the target already has; its profile keeps its passwords
     #[arg(long)]
     users: bool,
@@ -79,12 +91,17 @@ impl Backup {
 }
 
 impl Restore {
+    /// Whether only some keys are restored, which leaves the rest of the target as it is.
+    fn is_selection(&self) -> bool {
+        self.shard.is_some() || !self.patterns.is_empty()
+    }
+
     /// How many of the users or options are restored, if `flag` asks for all of them.
     fn extent(&self, flag: bool) -> Extent<'static> {
         let selects = self.no_data && (self.users || self.options || self.logins);
         match flag {
             true => Extent::All,
-            false if self.data_only || selects => Extent::Nothing,
+            false if self.data_only || selects || self.is_selection() => Extent::Nothing,
             false => Extent::Usual,
         }
     }
@@ -108,9 +125,13 @@ impl Restore {
             declaration.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
         let is_declared = |part: &str| declaration.get(part).is_some_and(|it| !it.is_null());
         let wanted = Wanted {
-            adopts_unsharded: !is_declared("unshardedDatabases"),
+            adopts_unsharded: !is_declared("unshardedDatabases") && !self.is_selection(),
             data: (!self.no_data).then_some(existing),
             only_own_keys: self.local,
+            only_shard: self.shard.as_deref(),
+            only_matching: &self.patterns,
+            ignores_size: self.ignore_size,
+            allows_empty_source: self.allow_empty_source,
             users: self.extent(self.users),
             options: self.extent(self.options),
             old_logins: self.logins,

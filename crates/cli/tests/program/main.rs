@@ -50,6 +50,7 @@ mod key_browser;
 mod key_groups;
 mod key_prefixes;
 mod large_values;
+mod last_copy;
 mod long_requests;
 mod long_work;
 mod manual;

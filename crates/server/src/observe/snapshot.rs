@@ -100,7 +100,7 @@ pub fn ratio(a: usize, b: usize) -> f64 {
 }
 
 /// Bytes that the table spends on a key besides its record.
-pub const TABLE_BYTES_PER_KEY: usize = 12;
+pub const TABLE_BYTES_PER_KEY: usize = larder_store::table::BYTES_PER_KEY;
 
 impl<'s> Snapshot<'s> {
     /// Collects the figures of all workers, and waits briefly for those in the middle of a loop turn. A worker that stays

@@ -240,16 +240,7 @@ impl View<'_> {
         if self.live(key).is_some() {
             return false;
         }
-        let record = match value {
-            Value::Text(text) if text.len() <= 20 => match number::parse_i64(&text) {
-                Some(value) => Record::integer(key, value, when),
-                None => Record::text(key, &text, when, false),
-            },
-            Value::Text(text) if text.len() <= INLINE_TEXT_MAX => {
-                Record::text(key, &text, when, false)
-            }
-            other => record_of(key, other, when),
-        };
+        let record = Record::loaded(key, value, when);
         self.add(key, record, Impact::Changed);
         true
     }
@@ -472,6 +463,23 @@ fn record_of(key: &[u8], value: Value, when: Option<Millis>) -> Record {
     match root.inspect(|_| modules::note_use(json::NAME)) {
         Some(root) if root.size() <= INLINE_TEXT_MAX => Record::json(key, &root.text(), when),
         _ => Record::boxed(key, value, when),
+    }
+}
+
+impl Record {
+    /// The record that a key of a file or a payload gets.
+    #[must_use]
+    pub fn loaded(key: &[u8], value: Value, when: Option<Millis>) -> Record {
+        match value {
+            Value::Text(text) if text.len() <= 20 => match number::parse_i64(&text) {
+                Some(value) => Record::integer(key, value, when),
+                None => Record::text(key, &text, when, false),
+            },
+            Value::Text(text) if text.len() <= INLINE_TEXT_MAX => {
+                Record::text(key, &text, when, false)
+            }
+            other => record_of(key, other, when),
+        }
     }
 }
 

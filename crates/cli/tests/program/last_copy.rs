@@ -1,0 +1,241 @@
+//! No sync, backup, restore or mistaken command loses the last copy of data, and a restore knows what it needs.
+
+use std::fs;
+use std::process::Output;
+
+use larder_testing::{Folder, Server, until};
+
+use crate::harness::{larder, refusal, run};
+
+fn fill(server: &Server, count: usize, command: impl Fn(usize) -> String) {
+    let mut client = server.connect();
+    for start in (0..count).step_by(500) {
+        client.pipeline((start..count.min(start + 500)).map(&command));
+    }
+}
+
+fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&[output.stdout.as_slice(), &output.stderr].concat()).into_owned()
+}
+
+/// Runs `larder cluster` with these words after the server's address.
+#[track_caller]
+fn tool(server: &Server, verb: &str, folder: &Folder, flags: &str, succeeds: bool) -> String {
+    let (address, path) = (server.address(), folder.0.display().to_string());
+    let words =
+        ["cluster", verb, &address, &path, "--yes"].into_iter().chain(flags.split_whitespace());
+    let output = run(&words.collect::<Vec<_>>());
+    assert_eq!(output.status.success(), succeeds, "{}", text(&output));
+    text(&output)
+}
+
+#[test]
+fn with_save_points_a_sync_leaves_its_data_in_the_snapshot() {
+    let primary = larder().option("repl-diskless-sync-delay", 0).start();
+    fill(&primary, 100, |n| format!("SET k{n} v"));
+    for (save, load, expected) in
+        [("3600 1", "disabled", 100), ("3600 1", "swapdb", 100), ("", "disabled", 0)]
+    {
+        let folder = Folder::new("synced");
+        let setup = larder().dir(&folder).option("save", save).option("repl-diskless-load", load);
+        let mut replica = setup.start_replica_of(&primary);
+        until("no change is unsaved", || {
+            save.is_empty() || replica.figure("rdb_changes_since_last_save") == 0
+        });
+        replica.kill().unwrap();
+        assert_eq!(setup.start().ask("DBSIZE"), expected, "{save:?} {load}");
+    }
+}
+
+#[test]
+fn a_backup_spares_those_of_other_servers_and_the_last_one_with_data() {
+    let [production, staging] = [(); 2].map(|()| larder().start());
+    fill(&production, 1000, |n| format!("SET order:{n} v"));
+    staging.ask("SET trial 1");
+    let (series, single) = (Folder::new("series"), Folder::new("single"));
+    tool(&production, "backup", &series, "--keep 1", true);
+    tool(&production, "backup", &single, "", true);
+    assert!(tool(&staging, "backup", &single, "", false).contains("another cluster or server"));
+    (0..2).for_each(|_| _ = tool(&staging, "backup", &series, "--keep 1", true));
+    assert_eq!(fs::read_dir(&series).unwrap().count(), 2);
+    production.ask("FLUSHALL");
+    tool(&production, "restore", &series, "", true);
+    assert_eq!(production.ask("DBSIZE"), 1000, "its own backup wins over a newer one");
+
+    production.ask("FLUSHALL");
+    assert!(tool(&production, "backup", &single, "", false).contains("would have only 0"));
+    (0..2).for_each(|_| _ = tool(&production, "backup", &series, "--keep 1", true));
+    assert_eq!(fs::read_dir(&series).unwrap().count(), 3);
+    production.ask("SET new 1");
+    assert!(
+        tool(&production, "restore", &series, "--replace", false).contains("--allow-empty-source")
+    );
+    tool(&production, "restore", &single, "--replace", true);
+    assert_eq!(production.ask("DBSIZE"), 1000);
+}
+
+#[test]
+fn a_restore_that_cannot_fit_changes_nothing_and_a_backup_fits_its_own_server() {
+    let (server, folder) =
+        (larder().config("workers 1\nmaxmemory 24mb").start(), Folder::new("fit"));
+    let (mut client, mut count) = (server.connect(), 0);
+    while server.figure("used_memory") < 20 << 20 {
+        client.ask(format!(
+            "MSET{}",
+            (count..count + 5000).map(|n| format!(" user:{n}:visits 7")).collect::<String>()
+        ));
+        count += 5000;
+    }
+    tool(&server, "backup", &folder, "", true);
+    tool(&server, "restore", &folder, "--merge --dry-run", true);
+    client.pipeline(["FLUSHALL SYNC", "SET own 1", "CONFIG SET maxmemory 12mb"]);
+    for flag in ["--replace", "--merge"] {
+        assert!(tool(&server, "restore", &folder, flag, false).contains("--ignore-size"));
+    }
+    assert!(
+        tool(&server, "restore", &folder, "--replace --ignore-size --dry-run", true)
+            .contains("stops halfway")
+    );
+    assert_eq!(client.pipeline(["DBSIZE", "CONFIG SET maxmemory 24mb"])[0], 1);
+    tool(&server, "restore", &folder, "--replace", true);
+    assert_eq!(server.ask("DBSIZE"), count);
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn the_estimate_of_a_restore_is_within_a_tenth_for_ten_shapes_of_data() {
+    let many =
+        |count: usize, word: &dyn Fn(usize) -> String| (0..count).map(word).collect::<String>();
+    let shapes: [(usize, &dyn Fn(usize) -> String); 10] = [
+        (200_000, &|n| format!("SET user:{n}:visits {}", n % 1000)),
+        (100_000, &|n| format!("SET session:{n:032} {n:0100} EX 9999")),
+        (3000, &|n| format!("SET page:{n} {n:05000}")),
+        (50_000, &|n| format!("HSET user:{n}{}", many(8, &|f| format!(" field{f} value-{n}")))),
+        (100, &|n| format!("HSET big:{n}{}", many(2000, &|f| format!(" field:{f} {f:040}")))),
+        (200, &|n| format!("RPUSH jobs:{n}{}", many(1000, &|f| format!(" job-{f:060}")))),
+        (20_000, &|n| format!("SADD ids:{n}{}", many(100, &|f| format!(" {}", f * 1000 + n)))),
+        (100, &|n| format!("ZADD board:{n}{}", many(2000, &|f| format!(" {f} player:{f}")))),
+        (100_000, &|n| format!("XADD events:{} * kind click page /products/{n:080}", n % 20)),
+        (50_000, &|n| format!("JSON.SET doc:{n} $ [{n},{}0]", many(40, &|f| format!("{f}.5,")))),
+    ];
+    for (count, command) in shapes {
+        let [source, target] =
+            [(); 2].map(|()| larder().config("workers 1\nrepl-diskless-sync-delay 0").start());
+        let folder = Folder::new("shape");
+        fill(&source, count, command);
+        source.ask("SAVE");
+        fs::copy(source.path("dump.rdb"), folder.path("plain.rdb")).unwrap();
+        // The tables of the slots are a part of the server's own memory.
+        fill(&target, 60_000, |n| format!("SET {n} 1"));
+        let before = target.figure("used_memory");
+        let said = tool(&target, "restore", &folder, "--merge", true);
+        let estimate: f64 = said
+            .split("they take about ")
+            .nth(1)
+            .unwrap()
+            .split(' ')
+            .next()
+            .unwrap()
+            .parse()
+            .unwrap();
+        let taken = (target.figure("used_memory") - before) as f64 / f64::from(1 << 20);
+        println!("{:.24}: {estimate} MiB estimated, {taken:.1} MiB taken", command(0));
+        assert!((estimate / taken - 1.0).abs() < 0.1, "{:.24}: {estimate} for {taken}", command(0));
+    }
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn one_shard_or_some_keys_are_restored_without_touching_the_rest() {
+    let (cluster, folder) = (larder().cluster(3, 0).start(), Folder::new("partial"));
+    let mut client = cluster.client();
+    let set_all = |client: &mut larder_testing::ClusterClient, value| {
+        (0..60).for_each(|n| _ = client.ask(format!("SET k{n} {value}")))
+    };
+    set_all(&mut client, "old");
+    tool(&cluster[0], "backup", &folder, "", true);
+    set_all(&mut client, "new");
+    let lost = cluster[1].ask("KEYS *").texts();
+    cluster[1].ask("FLUSHALL");
+    tool(
+        &cluster[0],
+        "restore",
+        &folder,
+        &format!("--shard {} --replace", cluster[1].address()),
+        true,
+    );
+    for key in (0..60).map(|n| format!("k{n}")) {
+        assert_eq!(
+            client.ask(format!("GET {key}")),
+            if lost.contains(&key) { "old" } else { "new" },
+            "{key}"
+        );
+    }
+    set_all(&mut client, "newer");
+    assert!(
+        tool(&cluster[0], "restore", &folder, "--match absent --merge", false)
+            .contains("no such key")
+    );
+    tool(&cluster[0], "restore", &folder, "--match k1? --match k2 --merge", true);
+    let old = (0..60).filter(|n| client.ask(format!("GET k{n}")) == "old");
+    assert_eq!(old.collect::<Vec<_>>(), [2, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19]);
+}
+
+/// A running server whose AOF has 300 products, a mistake, and 10 orders.
+fn after_mistake(folder: &Folder, mistake: impl Fn(&Server)) -> (Server, String) {
+    let server = larder().dir(folder).config("appendonly yes\naof-timestamp-enabled yes").start();
+    fill(&server, 300, |n| format!("SET product:{n} v"));
+    mistake(&server);
+    fill(&server, 10, |n| format!("SET order:{n} v"));
+    (server, folder.path("appendonlydir/appendonly.aof.manifest").display().to_string())
+}
+
+#[test]
+fn a_flush_or_a_mass_deletion_is_taken_out_of_a_copy_of_the_aof() {
+    let mistakes: [(&str, fn(&Server)); 2] = [
+        ("FLUSHALL in database 0", |server| _ = server.ask("FLUSHALL")),
+        ("of 200 keys from 'product:0' to 'product:199'", |server| {
+            fill(server, 200, |n| format!("DEL product:{n}"))
+        }),
+    ];
+    for (description, mistake) in mistakes {
+        let (folder, rescued) = (Folder::new("mistake"), Folder::new("rescued"));
+        let (server, manifest) = after_mistake(&folder, mistake);
+        let listed = text(&run(&["check", &manifest]));
+        assert!(listed.contains(description) && listed.contains(", at 2"), "{listed}");
+        let offset = listed.split("at offset ").nth(1).unwrap().split(' ').next().unwrap();
+        let to = rescued.0.display().to_string();
+        assert!(
+            refusal(&["check", &manifest, "--without", "1", "--to", &to])
+                .contains("begins at offset 1")
+        );
+        assert!(run(&["check", &manifest, "--without", offset, "--to", &to]).status.success());
+        assert!(
+            refusal(&["check", &manifest, "--without", offset, "--to", &to])
+                .contains("is not empty")
+        );
+        let copy = larder().dir(&rescued).option("appendonly", "yes").start();
+        assert_eq!(copy.ask("DBSIZE"), 310);
+        assert_ne!(copy.field("master_replid2"), server.field("master_replid"));
+    }
+}
+
+#[test]
+fn the_refusal_of_an_edited_aof_names_a_cure_that_works() {
+    let folder = Folder::new("edited");
+    let (mut server, manifest) = after_mistake(&folder, |server| _ = server.ask("FLUSHALL"));
+    if cfg!(target_os = "linux") {
+        assert!(refusal(&["check", "--fix-checksums", &manifest]).contains("Stop it first"));
+    }
+    server.ask_closing("SHUTDOWN");
+    server.wait().unwrap();
+    let file = folder.path("appendonlydir/appendonly.aof.1.incr.aof");
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("*1\r\n$8\r\nFLUSHALL\r\n", ""))
+        .unwrap();
+    server.launch_again().unwrap();
+    assert_eq!(server.ended(), Some(1));
+    assert!(server.log().contains("larder check --fix-checksums"), "{}", server.log());
+    assert!(run(&["check", "--fix-checksums", &manifest]).status.success());
+    server.start_again().unwrap();
+    assert_eq!(server.ask("DBSIZE"), 310);
+}
