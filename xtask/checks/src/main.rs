@@ -98,6 +98,8 @@ enum Task {
     RdbMatrix(check::rdb_matrix::Args),
     /// Larder and Redis replicate each other through link cuts, promotions and restarts.
     Replication(check::replication::Args),
+    /// Larder and Valkey go through the same saves, syncs and restarts, and a start after a kill finds as much.
+    Lives(check::lives::Args),
     /// A cluster primary is killed, and restarts with full, older or no data.
     Restarts(check::restarts::Args),
     /// Random queries get the replies of $LARDER_REFERENCE or its recorded ones, also from three shards.
@@ -163,6 +165,7 @@ fn main() -> Result<()> {
         Task::Published => check::packages::run_published(),
         Task::RdbMatrix(args) => check::rdb_matrix::run(&args),
         Task::Replication(args) => check::replication::run(&args),
+        Task::Lives(args) => check::lives::run(&args),
         Task::Restarts(args) => check::restarts::run(&args),
         Task::Search(args) => check::search::run(&args),
         Task::SemanticCache(args) => check::semantic_cache::run(&args),

@@ -144,6 +144,13 @@ pub const LONG: Tier = Tier {
         )
         .at(Patient),
         step(
+            "lives",
+            "after any step, a start finds at least the data that Valkey's finds",
+            &[VALKEY_91],
+            &[Check("lives --lives 200|1000")],
+        )
+        .at(Patient),
+        step(
             "replication",
             "Larder and Redis replicate each other",
             &[REDIS_70],

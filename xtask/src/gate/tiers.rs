@@ -349,6 +349,13 @@ pub const CI: Tier = Tier {
         )
         .at(Patient),
         step(
+            "lives",
+            "after any step, a start finds at least the data that Valkey's finds",
+            &[VALKEY_91],
+            &[Check("lives --lives 6")],
+        )
+        .at(Patient),
+        step(
             "replication",
             "Larder and Redis replicate each other",
             &[REDIS_70],
