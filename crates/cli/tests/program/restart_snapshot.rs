@@ -98,7 +98,7 @@ fn a_planned_restart_gives_the_users_snapshot_back() {
     write(&cluster[0], "saved");
     cluster[0].ask("SAVE");
     let saved = std::fs::read(cluster[0].path("dump.rdb")).unwrap();
-    for value in ["carried", "carried again"] {
+    for value in ["carried", "again"] {
         write(&cluster[0], value);
         cluster.expect("shutdown @0 --yes", 0, &[]);
         cluster.nodes[0].start_again().unwrap();
@@ -118,7 +118,7 @@ fn a_restart_command_that_fails_leaves_no_old_values_and_one_that_is_slow_loses_
     };
     let tool = save_as_tool(&cluster[0]);
     write(&cluster[0], "late");
-    cluster[0].signal("TERM").unwrap();
+    cluster[0].signal("-TERM").unwrap();
     cluster.nodes[0].wait().unwrap();
     drop(tool);
     cluster.nodes[0].start_again().unwrap();

@@ -18,7 +18,7 @@ pub struct WorkerState {
     pub away: Vec<Away>,
     /// Counters.
     pub stats: Stats,
-    /// While the snapshot of a planned restart is current: the count of this thread's modifications that it has.
+    /// While the snapshot of a planned restart is current: the count of this thread's writes that it has.
     pub dirty_at_restart: Option<u64>,
     /// Counters per command, by the registry's numbers.
     pub commands: Vec<CommandStats>,

@@ -25,7 +25,7 @@ macro_rules! counters {
 
             /// CONFIG RESETSTAT. Modifications are counted on: by them it is known how much is not saved.
             pub fn reset(&mut self) {
-                *self = Stats { dirty: self.dirty, ..Stats::default() };
+                *self = Stats { dirty: self.dirty, dirty_by_expiry: self.dirty_by_expiry, ..Stats::default() };
             }
         }
     };
@@ -51,6 +51,7 @@ counters! {
     cache_invalidations: "Invalidations that finished on this node's slots.",
     cache_invalidated_keys: "Keys that CACHE.INVALIDATE deleted.",
     dirty: "Modifications of keys.",
+    dirty_by_expiry: "Those of them that removed a key which a command found expired.",
     errors: "Error replies.",
     refused_passwords: "AUTH and HELLO AUTH with a wrong password.",
     dropped: "Connections dropped because they did not read their output.",
@@ -79,6 +80,7 @@ impl Counts for Stats {
         self.expired_members += tally.expired_members;
         self.evicted += tally.evicted;
         self.dirty += tally.dirty;
+        self.dirty_by_expiry += tally.expired;
     }
 
     fn count_cache(&mut self, counts: CacheCounts) {

@@ -66,11 +66,15 @@ pub fn begin(server: &dyn DurabilityHost) {
 }
 
 fn watch(state: &mut WorkerState) {
-    state.dirty_at_restart = Some(state.stats.dirty);
+    state.dirty_at_restart = Some(written(state));
+}
+
+fn written(state: &WorkerState) -> u64 {
+    state.stats.dirty.wrapping_sub(state.stats.dirty_by_expiry)
 }
 
 fn has_written(state: &WorkerState) -> bool {
-    state.dirty_at_restart.is_some_and(|dirty| dirty != state.stats.dirty)
+    state.dirty_at_restart.is_some_and(|dirty| dirty != written(state))
 }
 
 /// Call it with a thread's own state, before that thread acknowledges what it has run.
