@@ -143,6 +143,9 @@ pub(crate) struct Calendar {
     noted: u32,
 }
 
+/// The bytes that a slot of a database takes once one of its keys has a deadline.
+pub const BYTES_PER_SLOT: usize = size_of::<Calendar>();
+
 impl Calendar {
     /// Nothing is noted further ahead than this.
     const AHEAD_MAX: i64 = 30_000;

@@ -224,7 +224,7 @@ fn plan_data<'a>(
             counted(source.expired, "key")
         ));
     }
-    if source.has_ttls {
+    if !source.slots_with_ttl.is_empty() {
         plan.warnings.push(
             "Cached values that were invalidated after the files were written come back, and are served until their TTL ends.".to_owned(),
         );

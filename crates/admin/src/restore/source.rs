@@ -10,7 +10,7 @@ use larder_persist::rdb::Entry;
 use larder_store::expendable::Expendable;
 use larder_store::kept::Kept;
 use larder_store::keyspace::tags::names;
-use larder_store::{Record, ValueRef, table};
+use larder_store::{Record, ValueRef, expiry, table};
 
 use super::scope::Scope;
 use super::{values, whole};
@@ -49,8 +49,8 @@ pub struct Source {
     pub has_field_ttl: bool,
     /// Some keys are cache entries with tags.
     pub has_tags: bool,
-    /// Some keys have a TTL, as those of a cache do.
-    pub has_ttls: bool,
+    /// For each database, the slots in which some key has a TTL.
+    pub slots_with_ttl: BTreeMap<u64, SlotSet>,
     /// The memory of all keys in the files, also of those that are left out.
     all_bytes: u64,
     /// The length of the longest argument that cannot be split, and its key.
@@ -158,7 +158,7 @@ impl Source {
             databases: BTreeSet::new(),
             has_field_ttl: false,
             has_tags: false,
-            has_ttls: false,
+            slots_with_ttl: BTreeMap::new(),
             all_bytes: 0,
             longest: (0, Vec::new()),
             libraries: BTreeMap::new(),
@@ -402,12 +402,19 @@ impl Source {
         }
         let bytes = &mut self.slot_bytes[self.unsharded.routing_slot(entry.db, &entry.key)];
         let movable = movable_bytes(entry.value.as_ref().type_name(), size.bytes as u64);
-        let (has_ttl, all) = (entry.deadline.is_some(), memory_of(entry));
+        let (has_ttl, slot) = (entry.deadline.is_some(), Slot::of_key(&entry.key));
+        let mut all = 0;
+        if let Some(slots) = has_ttl.then(|| self.slots_with_ttl.entry(entry.db).or_default())
+            && !slots.contains(slot)
+        {
+            slots.insert(slot);
+            all += expiry::BYTES_PER_SLOT as u64;
+        }
+        all += memory_of(entry);
         let without_ttl = if has_ttl { 0 } else { all };
         *bytes =
             bytes.plus(Amount { all, without_ttl, movable: movable.min(all), ..Amount::default() });
         self.all_bytes += all;
-        self.has_ttls |= has_ttl;
         Ok(())
     }
 }

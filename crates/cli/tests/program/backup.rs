@@ -94,8 +94,10 @@ fn a_cluster_is_backed_up_from_its_replicas_and_restored_into_other_shapes() {
     restored.ask("SELECT 1");
     assert_eq!(restored.ask("DUMP b"), second_db.ask("DUMP b"));
 
-    // A new backup replaces the old one, and goes back into the cluster.
-    tool("backup", server.port, &backup, &[]).unwrap();
+    // A new backup replaces only an old one of its own server, and goes back into the cluster.
+    assert!(tool("backup", server.port, &backup, &[]).unwrap_err().contains("another cluster"));
+    fs::remove_dir_all(&backup).unwrap();
+    (0..2).for_each(|_| _ = tool("backup", server.port, &backup, &[]).unwrap());
     assert_eq!(fs::read_dir(&backup).unwrap().count(), 2);
     assert_eq!(ClusterClient::to(port).ask("SET surplus 1"), "OK");
     tool("restore", port + 2, &backup, &["--replace"]).unwrap();
@@ -251,8 +253,8 @@ fn data_passes_from_redis_to_valkey_and_on_to_larder() {
     let servers = [start(&redis, "no"), start(&valkey, "yes"), start(PROGRAM, "no")];
     let [first, second, third] = servers.each_ref().map(|server| server.port);
     fill(first);
-    let backup = folder.path("backup");
     for (from, to) in [(first, second), (second, third), (third, first)] {
+        let backup = folder.path(&from.to_string());
         tool("backup", from, &backup, &[]).unwrap();
         tool("restore", to, &backup, &["--replace"]).unwrap();
         // Each of them returns the values in a form that a second run recognises.

@@ -84,20 +84,18 @@ fn a_replica_stops_at_a_write_that_it_cannot_run_until_a_full_sync() {
 
 #[test]
 fn a_replica_that_has_diverged_knows_it_after_a_crash() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port().to_string();
+    let port = larder_testing::free_port().to_string();
     let mut replica =
         larder().args(&["--appendonly", "yes", "--replicaof", "127.0.0.1", &port]).start();
-    let (mut link, _) = full_sync(&listener);
+    // A start asks its primary for its release, so the mock listens only afterwards.
+    let sync = || full_sync(&TcpListener::bind(format!("127.0.0.1:{port}")).unwrap());
+    let (mut link, _) = sync();
     link.write_all(&logged(&format!("{BEFORE};LPUSH a wrong-type"))).unwrap();
     until("it has noted it", || replica.path("dump.rdb.needs-sync").exists());
     replica.kill().unwrap();
-    // Its last call may still wait to be accepted.
-    drop(listener);
     replica.start_again().unwrap();
     assert!(says(&replica, "replica_diverged:1") && says(&replica, "slave_priority:0"));
-    let listener = TcpListener::bind(format!("127.0.0.1:{port}")).unwrap();
-    let (_link, asked) = full_sync(&listener);
+    let (_link, asked) = sync();
     assert_eq!(asked, "?");
     until("it is fit again", || {
         says(&replica, "slave_priority:100") && !replica.path("dump.rdb.needs-sync").exists()

@@ -206,7 +206,7 @@ fn an_orderly_restart_of_an_idle_shard_needs_no_full_sync_in_any_order() {
         nodes.sort_by_key(|node| cluster[*node].field("role"));
         (0..3).for_each(|node| _ = cluster[node].ask("CONFIG SET repl-ping-replica-period 1"));
         for node in order.map(|position| nodes[position]) {
-            cluster[node].signal("TERM").unwrap();
+            cluster[node].signal("-TERM").unwrap();
             cluster[node].wait().unwrap();
             sleep(Duration::from_millis(1200));
         }

@@ -225,9 +225,9 @@ impl Side {
     /// The version that a start finds after a kill at this moment; `None` if it is refused.
     fn after_kill(&self, options: Options) -> Result<Option<u64>> {
         let copy = Folder::new("life-copy");
-        self.server.signal("STOP")?;
+        self.server.signal("-STOP")?;
         let copied = copy_files(self.folder.as_ref(), copy.as_ref());
-        self.server.signal("CONT")?;
+        self.server.signal("-CONT")?;
         copied?;
         let Some(server) = start(&options.apply(&self.setup, &copy), false)? else {
             return Ok(None);
@@ -333,7 +333,7 @@ impl Life<'_> {
                     .map(|_| true)?);
             }
             Step::Crash(options) => side.server.kill().map(|()| options)?,
-            Step::Stop(options) => side.server.signal("TERM").map(|()| options)?,
+            Step::Stop(options) => side.server.signal("-TERM").map(|()| options)?,
             Step::PlannedRestart(options) if number == 0 => {
                 let tool = Command::new(self.program)
                     .args(["cluster", "shutdown", &side.server.address(), "--yes"])
