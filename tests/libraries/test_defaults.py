@@ -175,13 +175,6 @@ class Defaults(unittest.TestCase):
             one.expect("got 1 1")
             one.hits("c", 1)
 
-    def test_tags_that_are_off_give_an_error(self):
-        port = Server("--cache-tags", "no").port
-        for one in map(worker, LIBRARIES):
-            one.open(port=port).loads("k", 1, "t", gets="TagsUnsupported")
-            one.tell("tag t", "TagsUnsupported")
-            one.loads("k", 2)
-
     @each(LIBRARIES)
     def test_a_value_of_another_format_is_replaced(self, one):
         for source, target in [(server(), server("valkey")), (server("valkey"), server())]:

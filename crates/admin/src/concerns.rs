@@ -27,7 +27,6 @@ const OF_APPLICATIONS: &[&str] = &[
     "bf-initial-size",
     "bf.bloom-memory-usage-limit",
     "busy-reply-threshold",
-    "cache-tags",
     "client-output-buffer-limit",
     "client-query-buffer-limit",
     "cluster-allow-pubsubshard-when-down",

@@ -16,7 +16,7 @@ use larder_store::keyspace::tags::names::{self, TAGGED_ABSENT, TAGGED_VALUE};
 use larder_store::{Deadline, Keyspace, Kind, Text};
 
 use self::options::{Details, GetOptions, SetOptions, Token};
-use self::selection::{BAD_TAGS, TAGS_OFF};
+use self::selection::BAD_TAGS;
 use crate::args::Args;
 use crate::cache_entry::{ABSENT, CHUNKED, HEAD, Head, LOADING, NEVER, TOMBSTONE, VALUE};
 use crate::context::{Context, Outcome, Wait};
@@ -129,10 +129,9 @@ fn head_at(ctx: &mut Context<'_>, key: &[u8]) -> Result<Option<Head>, CommandErr
 impl Head {
     /// Whether there is something to answer: a value, or the knowledge that there is none.
     #[inline]
-    fn is_servable(&self, now: u64, keyspace: &Keyspace) -> Result<bool, CommandError> {
+    fn is_servable(&self, now: u64) -> Result<bool, CommandError> {
         match self.kind {
             _ if self.tags != 0 => Err(TAGGED),
-            TAGGED_VALUE | TAGGED_ABSENT if !keyspace.tags().is_on() => Err(TAGS_OFF),
             VALUE | ABSENT | TAGGED_VALUE | TAGGED_ABSENT => Ok(now < self.until),
             LOADING | TOMBSTONE => Ok(false),
             CHUNKED => Err(IN_CHUNKS),
@@ -237,14 +236,13 @@ pub fn answer_hit<'o>(
     args: Args<'_>,
     text: Text<'_>,
     now: Millis,
-    keyspace: &Keyspace,
     write_value: impl FnOnce(&mut Reply<'o>, &[u8]),
 ) -> bool {
     let now = unsigned(now);
     let Ok((head, body)) = parts(text) else { return false };
     let left = head.fresh_until.saturating_sub(now);
     let is_answered = left > head.fresh_until.saturating_sub(head.stored) / 4
-        && head.is_servable(now, keyspace) == Ok(true)
+        && head.is_servable(now) == Ok(true)
         && GetOptions::parse(args, now).is_ok_and(|GetOptions { details, .. }| {
             // No decompressed value is within a limit of 0.
             let form = Form { has_lease: false, details, limit: 0 };
@@ -268,7 +266,7 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
         && head.is_leased(now)
         && ctx.write_refusal.is_none()
     {
-        let is_servable = head.is_servable(now, keyspace)?;
+        let is_servable = head.is_servable(now)?;
         if !is_servable || now >= head.fresh_until {
             if is_servable {
                 let form = Form { has_lease: true, ..form };
@@ -284,7 +282,7 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
         }
     }
     match (entry, &ctx.write_refusal) {
-        (Some(entry @ (head, _)), refusal) if head.is_servable(now, keyspace)? => {
+        (Some(entry @ (head, _)), refusal) if head.is_servable(now)? => {
             begin_answer(&mut ctx.reply, entry, now, form, Reply::bulk)?;
             if only_reads || refusal.is_some() || !head.wants_refresh(now, ctx.rng) {
                 count(&mut ctx.cache_counts.loads_saved);
@@ -315,7 +313,7 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
             begin_without_value(&mut ctx.reply, b"miss");
         }
     }
-    let token = Token::draw(ctx.rng, now, keyspace.tags().ticket());
+    let token = Token::draw(ctx.rng, now, Some(keyspace.tags().ticket()));
     let lease_until = now + options.lease_ms;
     // An entry without a value is replaced, because its time tells the age of its lease.
     if head.is_some_and(|head| head.kind != LOADING) {
@@ -344,7 +342,7 @@ fn describe_lease(
 ) {
     let (id, (age, is_shareable)) = (head.token, head.lease_age(now));
     if is_shareable && age >= share_ms {
-        reply.bulk(Token { id, ticket: keyspace.tags().ticket() }.text().as_bytes());
+        reply.bulk(Token { id, ticket: Some(keyspace.tags().ticket()) }.text().as_bytes());
     } else {
         reply.null();
     }
@@ -386,7 +384,6 @@ fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let options = SetOptions::parse(args)?;
     let (tags, has_tags) = (ctx.keys.keyspace().tags(), !options.tags.is_empty());
     let names = match has_tags {
-        true if !tags.is_on() => return Err(TAGS_OFF),
         true => names::encode(options.tags).ok_or(BAD_TAGS)?,
         false => Vec::new(),
     };

@@ -44,9 +44,7 @@ pub fn warnings(source: &Options, target: &Options) -> Vec<String> {
 /// Names the further options that applications notice and that were set on the source. A restore would set them, but the target of an
 /// import may already serve other keys.
 fn about_others(source: &Options, target: &Options) -> Option<String> {
-    // Tags have a warning of their own, if the source has entries with tags.
-    let has_own_advice =
-        |name: &str| COMPARED.contains(&name) || [key_groups::OPTION, "cache-tags"].contains(&name);
+    let has_own_advice = |name: &str| COMPARED.contains(&name) || name == key_groups::OPTION;
     let differing = source.iter().filter(|(name, value)| {
         Concern::of(name) == Concern::Applications
             && !has_own_advice(name)

@@ -67,10 +67,6 @@ pub fn check(
         used.push(Settings::of(source, shard)?);
     }
     served.retain(|name| !TOOL_COMMANDS.contains(&name.as_str()));
-    let has_tags = source_shape
-        .shards
-        .iter()
-        .any(|shard| shard.info.number("cache_tag_index_bytes").is_some_and(|bytes| bytes > 0));
     let types = std::mem::take(&mut lacks.types);
     for shard in &target_shape.shards {
         let is_larder = side::is_larder(&shard.info);
@@ -100,13 +96,6 @@ pub fn check(
             None => lacks.skip("the target's commands"),
         }
         let held = Settings::of(target, shard)?;
-        let is_off = held
-            .values
-            .get("cache-tags")
-            .map_or(held.is_complete || !is_larder, |value| value != "yes");
-        if has_tags && is_off {
-            lacks.without_tags.insert(shard.address.to_string());
-        }
         used.iter().for_each(|used| used.compare(&held, is_larder, lacks));
     }
     Ok(())

@@ -75,8 +75,6 @@ pub struct Lacks {
     /// A warning for each option whose value on the target an application can notice.
     pub differences: BTreeSet<String>,
     pub users: BTreeSet<String>,
-    /// The target's primaries that have tags off, if the source has cache entries with tags.
-    pub without_tags: BTreeSet<String>,
     /// What could not be looked at.
     unchecked: BTreeSet<String>,
 }
@@ -312,11 +310,6 @@ impl Lacks {
                 &self.options,
                 "The source uses options that the target lacks",
                 "See docs/reference/options.md.",
-            ),
-            (
-                &self.without_tags,
-                "The source has cache entries with tags, but tags are off on the target",
-                "CACHE.GET refuses those entries until every node has 'cache-tags yes'.",
             ),
             (&self.users, "The target lacks users of the source", "Add --users to copy them."),
         ];

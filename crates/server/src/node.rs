@@ -26,10 +26,10 @@ pub mod settings;
 pub mod slot_wait;
 pub mod slow_scripts;
 pub mod spread;
-pub mod tags;
 mod waking;
 pub mod worker_messages;
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -155,7 +155,8 @@ impl Node {
             ledger: Arc::clone(&ledger),
         };
         let engine = Engine::new(
-            Keyspace::new(KeyHasher::new(k0, k1), config.databases_in_use()),
+            Keyspace::new(KeyHasher::new(k0, k1), config.databases_in_use())
+                .with_tags(RandomState::new().hash_one(0_u8)),
             settings_of(config, KeyHasher::new(k1, k0)),
             registry,
             Arc::new(host),

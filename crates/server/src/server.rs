@@ -250,7 +250,6 @@ impl Server {
             self.spread.set(self.node.workers.len());
         }
         self.node.set_config(config);
-        self.node.switch_tags();
         self.tier.configure(&self.node, &self.node.config());
         self.node.configure_budget(&self.node.config());
         self.configure_cluster();

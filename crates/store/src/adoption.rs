@@ -5,7 +5,6 @@ use std::mem::take;
 use std::sync::atomic::Ordering;
 
 use crate::keyspace::Keyspace;
-use crate::keyspace::subscribers::BulkChange;
 
 impl Keyspace {
     /// An empty keyspace of the same form, whose keys this one can take over.
@@ -18,7 +17,7 @@ impl Keyspace {
     pub fn adopt(&self, other: &Keyspace) {
         let is_flushed = self.stored_databases().all(|db| self.is_empty(db));
         assert!(is_flushed, "every database has been flushed");
-        self.raise(BulkChange::Filled(&|visit| other.visit_all(visit)));
+        self.raise_filled(other);
         // No record is left here, so that the newcomers may say which bits are those of a saved one: no snapshot has to
         // save any of them. What was flushed keeps its own.
         self.snapshots().adopt(other.lanes());

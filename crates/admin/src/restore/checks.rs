@@ -72,19 +72,6 @@ pub fn require_fit(
     Ok(warnings)
 }
 
-/// A warning if the backup has cache entries with tags, and some primary would refuse to serve them.
-pub fn tags_warning(session: &mut Session, source: &Source, planned: &Map) -> Option<String> {
-    let survey = source.has_tags.then(|| session.survey().clone())?;
-    let lacks_tags = |owner: &&Node| {
-        option(session, planned, owner.id, "cache-tags").is_none_or(|value| value != "yes")
-    };
-    let address = &survey.layout.owners().find(lacks_tags)?.address;
-    Some(format!(
-        "The backup has cache entries with tags, but tags are off on {address}. CACHE.GET refuses those entries until \
-         every node has 'cache-tags yes'."
-    ))
-}
-
 /// A warning if keys that were on one shard are spread over several `shards`.
 pub fn split_warning(source: &Source, shards: usize) -> Option<String> {
     let was_whole =

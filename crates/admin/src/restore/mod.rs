@@ -196,7 +196,6 @@ fn plan_data<'a>(
     let mut plan = Plan { tasks: Vec::new(), warnings: region_warnings };
     plan.warnings.extend(source.warnings.iter().cloned());
     plan.warnings.extend(evictions);
-    plan.warnings.extend(checks::tags_warning(session, source, planned));
     plan.warnings.extend(checks::split_warning(source, terms.len()));
     if source.expired > 0 {
         plan.warnings.push(format!(

@@ -158,7 +158,7 @@ fn shown(name: &str, value: &str) -> String {
 /// Whether the `new` value of an option must be in force while the keys arrive.
 pub fn precedes_keys(name: &str, present: &str, new: &str) -> bool {
     match name {
-        key_groups::OPTION | "maxmemory-policy" | "cache-tags" => true,
+        key_groups::OPTION | "maxmemory-policy" => true,
         // A value may have grown beyond a limit on requests, so only a higher limit helps.
         "proto-max-bulk-len" | "client-query-buffer-limit" | "bf.bloom-memory-usage-limit" => {
             new.parse::<u64>().ok() > present.parse().ok()
@@ -171,7 +171,7 @@ pub fn precedes_keys(name: &str, present: &str, new: &str) -> bool {
 mod tests {
     use super::*;
 
-    const RECOMMENDED: &str = "maxmemory=700,maxmemory-policy=volatile-adaptive,cache-tags=yes,\
+    const RECOMMENDED: &str = "maxmemory=700,maxmemory-policy=volatile-adaptive,\
         key-groups=jobs prefix=bull: keep,appendonly=yes,timeout=0,databases=16";
 
     fn server(base: &str, more: &str) -> Map {
@@ -210,7 +210,6 @@ mod tests {
             ("timeout=9", Replace, Extent::Declared(&[]), "", "declare them"),
             ("appendonly=no", Replace, Usual, "", "--options: appendonly 'no'"),
             ("appendonly=no", Replace, All, "appendonly=no", ""),
-            ("cache-tags=no", Replace, Usual, "", "--options: cache-tags 'no'"),
             ("maxmemory=2097152", Replace, All, "", "The backup has maxmemory 2.0 MiB"),
             ("databases=32", Replace, All, "", "while it runs: databases '32'"),
             ("maxmemory-policy=noeviction", Replace, Usual, "maxmemory-policy=noeviction", ""),

@@ -10,7 +10,6 @@ use larder_persist::rdb::Entry;
 use larder_store::ValueRef;
 use larder_store::expendable::Expendable;
 use larder_store::kept::Kept;
-use larder_store::keyspace::tags::names;
 
 use super::own_keys::Scope;
 use super::{values, whole};
@@ -48,8 +47,6 @@ pub struct Source {
     pub slot_bytes: SlotTable<Amount>,
     pub databases: BTreeSet<u64>,
     pub has_field_ttl: bool,
-    /// Some keys are cache entries with tags.
-    pub has_tags: bool,
     /// The length of the longest argument that cannot be split, and its key.
     pub longest: (usize, Vec<u8>),
     /// The source code of each library of functions, by name.
@@ -151,7 +148,6 @@ impl Source {
             unsharded: DatabaseSet::EMPTY,
             databases: BTreeSet::new(),
             has_field_ttl: false,
-            has_tags: false,
             longest: (0, Vec::new()),
             libraries: BTreeMap::new(),
             indexes: Vec::new(),
@@ -318,9 +314,6 @@ impl Source {
         *bytes = bytes.plus(Amount { all, without_ttl, movable, ..Amount::default() });
         self.databases.insert(entry.db);
         self.has_field_ttl |= values::has_field_ttl(&entry.value);
-        if let ValueRef::Text(text) = entry.value.as_ref() {
-            self.has_tags |= names::of_entry(text).next().is_some();
-        }
         if size.longest > self.longest.0 {
             self.longest = (size.longest, entry.key);
         }

@@ -2,18 +2,14 @@
 
 use std::ops::Range;
 
-use larder_testing::{Cluster, Folder, Server, Setup, until};
+use larder_testing::{Cluster, Server, until};
 
-use crate::harness::{larder, run};
+use crate::harness::larder;
 
 const INDEX: &str = "cache_tag_index_bytes";
 
-fn with_tags() -> Setup {
-    larder().option("cache-tags", "yes")
-}
-
 fn cluster(shards: usize, replicas: usize) -> Cluster {
-    with_tags()
+    larder()
         .option("cluster-node-timeout", 60_000)
         .option("cluster-databases", 2)
         .cluster(shards, replicas)
@@ -55,35 +51,8 @@ fn move_slot(from: &Server, to: &Server, key: &str) {
 }
 
 #[test]
-fn import_and_restore_warn_of_tagged_entries_for_a_target_with_tags_off() {
-    let (source, target, folder) = (with_tags().start(), larder().start(), Folder::new("tags"));
-    let (from, to) = (source.address(), target.address());
-    let warns = |line: String| {
-        let output = run(&line.split(' ').collect::<Vec<_>>());
-        assert!(output.status.success(), "{line}: {output:?}");
-        String::from_utf8([output.stdout, output.stderr].concat()).unwrap().contains("tags are off")
-    };
-    let warnings = |name: &str| {
-        let backup = folder.path(name).display().to_string();
-        warns(format!("cluster backup {from} {backup} --yes"));
-        [
-            warns(format!("cluster restore {to} {backup} --data-only --dry-run")),
-            warns(format!("import redis://{from} redis://{to} --dry-run")),
-        ]
-    };
-    source.ask("CACHE.SET plain v TTL 3600000");
-    assert_eq!(warnings("untagged"), [false; 2]);
-    source.ask(tagged("a"));
-    assert_eq!(warnings("off"), [true; 2]);
-    // With the backup's options, the restore switches tags on.
-    assert!(!warns(format!("cluster restore {to} {} --dry-run", folder.path("off").display())));
-    target.ask("CONFIG SET cache-tags yes");
-    assert_eq!(warnings("on"), [false; 2]);
-}
-
-#[test]
 fn entries_and_running_loads_end_and_a_waiter_takes_over() {
-    let server = with_tags().start();
+    let server = larder().start();
     for (selection, deleted) in [("TAGS none t", 1001), ("MATCH p:*", 1002)] {
         server.ask("FLUSHALL");
         fill(&server, 0..1000, |n| tagged(&format!("p:{{{}}}{n}", n % 2)));
@@ -110,7 +79,7 @@ fn entries_and_running_loads_end_and_a_waiter_takes_over() {
 fn the_index_follows_every_change_of_an_entry() {
     let cold = "storage-provider flash tier\nmaxstorage 16mb\nstorage-spill-all yes";
     for (options, size) in [("", 1), ("", 100_000), ("value-compression lz4", 2000), (cold, 2000)] {
-        let server = with_tags().option("enable-debug-command", "yes").config(options).start();
+        let server = larder().option("enable-debug-command", "yes").config(options).start();
         let set = format!("CACHE.SET k {} TTL 3600000 TAGS 1 t", "v".repeat(size));
         server.ask(&set);
         let same_size = format!("SET k {} KEEPTTL", "x".repeat(server.ask("STRLEN k").number()));
@@ -138,7 +107,7 @@ fn the_index_follows_every_change_of_an_entry() {
 #[test]
 fn ten_turnovers_with_new_tags_neither_grow_the_index_nor_lose_a_tag() {
     const TURNOVER: usize = 1000;
-    let server = with_tags().option("maxmemory-policy", "allkeys-lru").start();
+    let server = larder().option("maxmemory-policy", "allkeys-lru").start();
     let set = |n| format!("CACHE.SET k{n} {n:04000} TTL 3600000 TAGS 2 a{n} b{n}");
     fill(&server, 0..TURNOVER, set);
     let per_entry = server.figure(INDEX) / TURNOVER as u64;
@@ -156,7 +125,7 @@ fn ten_turnovers_with_new_tags_neither_grow_the_index_nor_lose_a_tag() {
 
 #[test]
 fn refusals_name_their_cause_and_delete_nothing() {
-    let server = with_tags().start();
+    let server = larder().start();
     server.ask(tagged("shop:k"));
     server.ask("ACL SETUSER shop on nopass ~shop:* +@all -flushdb");
     let mut shop = server.connect();
@@ -177,21 +146,18 @@ fn refusals_name_their_cause_and_delete_nothing() {
     }
     shop.pipeline(["CACHE.INVALIDATE TAGS shop:t", "CACHE.INVALIDATE MATCH shop:x*", "MULTI"]);
     assert!(shop.ask_error("CACHE.INVALIDATE MATCH shop:*").contains("transaction"));
+    // Files and settings of earlier releases may still have this value.
     server.ask("CONFIG SET cache-tags no");
-    for request in ["CACHE.GET shop:k", "CACHE.INVALIDATE TAGS t", &tagged("k")] {
-        assert!(server.ask_error(request).contains("cache-tags"));
-    }
-    server.ask("CONFIG SET cache-tags yes");
     assert_eq!(server.ask("CACHE.INVALIDATE TAGS t"), 1);
 }
 
 #[test]
 #[ignore = "needs several servers"]
 fn a_token_does_not_outlast_a_change_of_role() {
-    let first = with_tags().start();
+    let first = larder().start();
     first.ask(tagged("stored"));
     let token = lease(&first, "k");
-    let second = with_tags().start_replica_of(&first);
+    let second = larder().start_replica_of(&first);
     second.ask("REPLICAOF NO ONE");
     first.ask(format!("REPLICAOF 127.0.0.1 {}", second.port));
     assert_eq!(second.ask("CACHE.INVALIDATE TAGS t"), 1);

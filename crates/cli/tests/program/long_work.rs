@@ -146,13 +146,3 @@ fn await_rising_share(address: &str, sentence: &str) {
         share.is_some_and(|share| share > *first.get_or_insert(share))
     });
 }
-
-#[test]
-fn an_invalidation_waits_for_the_index_of_existing_entries() {
-    let server = node().option("cache-tags", "yes").start();
-    let mut client = server.connect();
-    client.ask("DEBUG POPULATE 30000");
-    client.pipeline((0..100).map(|key| format!("CACHE.SET {key} v TTL 600000 TAGS 1 t")));
-    client.ask("CONFIG SET cache-tags no");
-    assert_eq!(client.pipeline(["CONFIG SET cache-tags yes", "CACHE.INVALIDATE TAGS t"])[1], 100);
-}

@@ -173,7 +173,7 @@ fn what_a_user_may_not_do_any_more_ends_on_every_worker() {
 
 #[test]
 fn the_recommended_service_users_cover_tags_and_groups_of_tasks() {
-    let server = larder().option("cache-tags", "yes").start();
+    let server = larder().start();
     let login = |name: &str| {
         let file = include_str!("../../../../packaging/recommended/service-users.acl");
         let prefix = format!("user {name} {}_PASSWORD ", name.to_uppercase());

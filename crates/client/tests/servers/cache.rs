@@ -306,7 +306,7 @@ async fn without_its_server_the_loader_serves() {
 
 #[tokio::test]
 async fn one_invalidation_reaches_stamped_and_indexed_tags() {
-    let server = Setup::subject().option("cache-tags", "yes").start();
+    let server = Setup::subject().start();
     let client = server.client().await;
     let (cache, loads) = (cache(&client, "c", true), Arc::new(AtomicU64::new(0)));
     let tagged = policy().tags(&["all"]);

@@ -22,12 +22,10 @@ pub enum WorkKind {
     NewAof,
     /// It sends the keys of slots that move.
     Move,
-    /// It indexes the tags of existing entries.
-    Tags,
 }
 
 /// Each kind with its name in INFO, and its words in a sentence.
-const KINDS: [(WorkKind, &str, &str); 9] = [
+const KINDS: [(WorkKind, &str, &str); 8] = [
     (WorkKind::Check, "check", "checking a file before loading it"),
     (WorkKind::Load, "load", "loading its data"),
     (WorkKind::Sync, "sync", "sending a snapshot"),
@@ -36,7 +34,6 @@ const KINDS: [(WorkKind, &str, &str); 9] = [
     (WorkKind::Rewrite, "rewrite", "rewriting its AOF"),
     (WorkKind::NewAof, "new-aof", "writing a new AOF"),
     (WorkKind::Move, "move", "sending a batch of slots"),
-    (WorkKind::Tags, "tags", "indexing cache tags"),
 ];
 
 /// One piece of work that is running.

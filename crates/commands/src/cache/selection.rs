@@ -4,10 +4,6 @@ use larder_store::keyspace::tags::names;
 
 use crate::error::CommandError;
 
-/// The reply to any use of tags on a node that does not index them.
-pub const TAGS_OFF: CommandError = CommandError::text(
-    "ERR tags are off: run 'larder cluster config set HOST:PORT cache-tags yes', which also works on a single server. In a region, every node of the group must run Larder 0.6 or later",
-);
 pub(super) const BAD_TAGS: CommandError =
     CommandError::text("ERR TAGS takes at most 1024 tags of 1 to 255 bytes each");
 

@@ -8,7 +8,8 @@ const LAZY: &str =
     "large values are freed in the background anyway, unless thousands already wait for that";
 
 pub(super) static ROWS: &[Row] = &[
-    Row::new("cache-tags", Kind::Bool, "no", "Indexes the tags of cache entries for CACHE.INVALIDATE TAGS."),
+    Row::new("cache-tags", Kind::Bool, "yes", "Indexes the tags of cache entries for CACHE.INVALIDATE TAGS.")
+        .harmless("tags are always on"),
     Row::new(
         "maxmemory",
         Kind::MemoryOrShare,

@@ -236,7 +236,6 @@ fn warn_if_above_maxmemory(server: &Server) {
 /// Whether this machine gives what the options ask for.
 pub(super) fn check_here(server: &Server, fresh: &Config, names: &[&str]) -> Result<(), SetError> {
     check_no_loss(server, fresh, names)?;
-    check_tags(server, fresh)?;
     if names.contains(&"maxclients") {
         let possible = descriptors::clients_possible(fresh.maxclients, server.node.workers.len());
         if possible < fresh.maxclients {
@@ -257,23 +256,6 @@ pub(super) fn check_here(server: &Server, fresh: &Config, names: &[&str]) -> Res
         })?;
     }
     Ok(())
-}
-
-/// Turning tags on reads every value. With the storage tier, all clients would wait for that.
-fn check_tags(server: &Server, fresh: &Config) -> Result<(), SetError> {
-    if !fresh.cache_tags || server.node.config().cache_tags {
-        return Ok(());
-    }
-    let keyspace = &server.node.engine.keyspace;
-    let has_keys = keyspace.stored_databases().any(|db| !keyspace.is_empty(db));
-    let reason = if server.node.tags_wait_for_group() {
-        "Every node of every region must run Larder 0.6 or later first"
-    } else if has_keys && server.tier.get().is_some() {
-        "With the storage tier, restart the node with the new value"
-    } else {
-        return Ok(());
-    };
-    Err(refuse("cache-tags", reason.to_owned()))
 }
 
 /// Refuses a change that would break the promise of no-loss mode.

@@ -10,16 +10,14 @@ use std::time::Duration;
 
 use larder_base::time::Millis;
 use larder_cluster::SlotSet;
-use larder_commands::cache::selection::{Selection, TAGS_OFF};
+use larder_commands::cache::selection::Selection;
 use larder_commands::rules::{Forwarding, Route, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_forward::gather::{Answer, Step};
 
 use self::sweep::Sweep;
 use super::all_slots;
-use crate::client::flow::Wait;
 use crate::client::view::ClientView;
-use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::regions::invalidations;
 use crate::server::Server;
@@ -79,20 +77,7 @@ pub fn admit<'b>(
 ) -> Result<Selection<'b>, CommandError> {
     let selection = Selection::parse(words)?;
     rights::check(server, client, words, selection, now)?;
-    match selection {
-        Selection::Tags(_) if !server.node.engine.keyspace.tags().is_on() => Err(TAGS_OFF),
-        _ => invalidations::check(&server.node, client.session.db, selection).map(|()| selection),
-    }
-}
-
-/// Lets the request wait while the index lacks entries from before tags were turned on.
-fn awaits_index(call: &mut Call<'_, '_, '_>, selection: Selection<'_>) -> bool {
-    let tags = call.runner.server.node.engine.keyspace.tags();
-    let waits = matches!(selection, Selection::Tags(_)) && tags.unindexed_slots() > 0;
-    if waits {
-        call.retry = Some(Retry::After(Wait::Background));
-    }
-    waits
+    invalidations::check(&server.node, client.session.db, selection).map(|()| selection)
 }
 
 fn invalidate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
@@ -101,9 +86,6 @@ fn invalidate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
         return Ok(());
     }
     let selection = admit(call.runner.server, call.client(), args.from(1), call.runner.now)?;
-    if awaits_index(call, selection) {
-        return Ok(());
-    }
     let sweep = earlier.unwrap_or_else(|| Sweep::begin(call, selection, SlotSet::all()));
     if let Some((slots, deleted)) = sweep.resume(call, Duration::MAX)? {
         invalidations::record(
@@ -129,9 +111,6 @@ fn part(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError>
         }
         let selection = admit(server, call.client(), args.from(3), call.runner.now)?;
         let earlier = call.session.running.take_unfinished::<Sweep>();
-        if awaits_index(call, selection) {
-            return Ok(());
-        }
         let earlier = earlier.and_then(|sweep| sweep.within(&served));
         let sweep = earlier.unwrap_or_else(|| Sweep::begin(call, selection, served));
         // The two ends of a migration must each cover all that they are asked for.

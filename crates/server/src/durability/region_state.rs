@@ -80,7 +80,6 @@ fn adopt(server: &Node, settings: &Settings) {
     }
     regions.settings.set(&settings.with_rules_of(&regions.settings));
     server.engine.restrictions.set(Restriction::Region, regions.is_on());
-    server.switch_tags();
 }
 
 /// Replays a record, under the same condition as [`install`].

@@ -39,10 +39,6 @@ impl Features {
                 start: compression::start,
             },
             Feature {
-                is_used: |server| server.node.engine.keyspace.tags().unindexed_slots() > 0,
-                start: crate::node::tags::start,
-            },
-            Feature {
                 is_used: |server| server.search.needs_upkeep(),
                 start: |server| {
                     upkeep::start(server, drop_abandoned, Server::make_room_in_background)

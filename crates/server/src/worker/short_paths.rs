@@ -276,7 +276,7 @@ fn read_hit(
             }
             _ => reply.bulk(value),
         };
-        !is_shared && cache::answer_hit(reply, args, text, now, &engine.keyspace, write_value)
+        !is_shared && cache::answer_hit(reply, args, text, now, write_value)
     };
     reads.get(at, args.at(1), see) == Some(true)
 }

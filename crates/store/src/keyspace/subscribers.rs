@@ -5,6 +5,7 @@
 //! slots. The changes of one key therefore arrive in order, on whichever thread made them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use larder_base::SlotSet;
 
@@ -50,7 +51,7 @@ pub enum Filter {
     All,
     /// All types but strings.
     NonStrings,
-    /// Cache entries with tags.
+    /// Cache entries with tags. Writes pay for this filter only once the keyspace has had such an entry.
     TaggedEntries,
 }
 
@@ -110,12 +111,49 @@ impl Keyspace {
     }
 
     fn set_filters(&self, all: &[Arc<dyn Subscriber>]) {
-        for (filter, interest) in [
-            (Filter::All, Interest::SUBSCRIBED),
-            (Filter::NonStrings, Interest::NON_STRINGS),
-            (Filter::TaggedEntries, Interest::TAGGED_ENTRIES),
-        ] {
+        for (filter, interest) in
+            [(Filter::All, Interest::SUBSCRIBED), (Filter::NonStrings, Interest::NON_STRINGS)]
+        {
             self.set_interest(interest, all.iter().any(|it| it.filter() == filter));
+        }
+    }
+
+    /// Every way to store new bytes in a string calls this first. It switches the filter for tags on at the first entry that has some.
+    #[inline(always)]
+    pub(crate) fn watch_for_tags(&self, text: &[u8]) {
+        if is_tagged(text) {
+            self.filter_tags();
+        }
+    }
+
+    /// The same for a record that was made elsewhere.
+    pub(crate) fn watch_record_for_tags(&self, record: RecordRef<'_>) {
+        if Interest::TAGGED_ENTRIES.needs(record) {
+            self.filter_tags();
+        }
+    }
+
+    /// Whoever changes the entry later takes its slot's lock first, and so sees the filter.
+    #[inline(never)]
+    fn filter_tags(&self) {
+        if !self.filters_tags() {
+            self.set_interest(Interest::TAGGED_ENTRIES, true);
+        }
+    }
+
+    pub(crate) fn filters_tags(&self) -> bool {
+        Interest(self.interest.load(Ordering::Relaxed)).has(Interest::TAGGED_ENTRIES)
+    }
+
+    /// Reports that all keys of `other` arrive. The index of tags reads them only if some may have tags.
+    pub(crate) fn raise_filled(&self, other: &Keyspace) {
+        if other.filters_tags() {
+            self.filter_tags();
+        }
+        for subscriber in self.subscribers.read().iter() {
+            if other.filters_tags() || subscriber.filter() != Filter::TaggedEntries {
+                subscriber.bulk_changed(BulkChange::Filled(&|visit| other.visit_all(visit)));
+            }
         }
     }
 

@@ -8,9 +8,6 @@ mod index;
 mod log;
 pub mod names;
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
-
 use larder_base::{KeyHasher, Slot, SlotSet};
 use parking_lot::RwLock;
 
@@ -21,15 +18,9 @@ use crate::keyspace::subscribers::{BulkChange, Filter, KeyChange, Subscriber};
 use crate::keyspace::{DbIndex, Keyspace, Located};
 use crate::{Readable, Text};
 
-const SLOTS: u16 = 16_384;
-const _: () = assert!(SLOTS as usize == Slot::COUNT);
-
 /// The index and the log of one keyspace.
 pub struct Tags {
     hasher: KeyHasher,
-    is_on: AtomicBool,
-    /// The slots below this number may have entries from before tags were turned on, which the index still lacks.
-    unindexed: AtomicU16,
     log: RwLock<Log>,
     index: Index,
 }
@@ -43,24 +34,7 @@ pub struct Invalidated {
 
 impl Tags {
     pub(crate) fn new(hasher: KeyHasher) -> Tags {
-        Tags {
-            hasher,
-            is_on: AtomicBool::new(false),
-            unindexed: AtomicU16::new(0),
-            log: RwLock::default(),
-            index: Index::new(),
-        }
-    }
-
-    /// Whether entries are indexed.
-    #[inline]
-    pub fn is_on(&self) -> bool {
-        self.is_on.load(Ordering::Relaxed)
-    }
-
-    /// The number of slots whose older entries are not indexed yet. An invalidation must wait until it is 0.
-    pub fn unindexed_slots(&self) -> u16 {
-        self.unindexed.load(Ordering::Acquire)
+        Tags { hasher, log: RwLock::default(), index: Index::new() }
     }
 
     /// An estimate of the index's memory. It is 0 exactly if no entry is indexed.
@@ -73,9 +47,9 @@ impl Tags {
         self.index.free_retired();
     }
 
-    /// The ticket for a load that begins now, if tags are on.
-    pub fn ticket(&self) -> Option<u64> {
-        self.is_on().then(|| self.log.read().ticket())
+    /// The ticket for a load that begins now.
+    pub fn ticket(&self) -> u64 {
+        self.log.read().ticket()
     }
 
     /// Whether a value that was loaded under `ticket` may be stored with these tags. If so, the caller must store it before it
@@ -104,7 +78,7 @@ impl Tags {
 
     /// Refuses the running loads in slots that this node gains, because it has missed their invalidations.
     pub fn refuse_loads_in(&self, slots: &SlotSet) {
-        if self.is_on() && !slots.is_empty() {
+        if !slots.is_empty() {
             self.log.write().add_slots(slots);
         }
     }
@@ -182,38 +156,12 @@ impl Keyspace {
         &self.tags
     }
 
-    /// Turns tags on or off. `random` sets this node's tickets apart from all others. Turning them on reads all keys, unless the
-    /// caller `defers` that to [`Keyspace::index_next_slot`]. Only in the exclusive section, or while data is loading.
-    pub fn switch_tags(&self, on: bool, random: u64, defers: bool) {
-        if self.tags.is_on.swap(on, Ordering::Relaxed) == on {
-            return;
-        }
-        self.tags.unindexed.store(if on && defers { SLOTS } else { 0 }, Ordering::Release);
+    /// Makes an empty keyspace index its tags from now on. `random` sets this node's tickets apart from all others.
+    #[must_use]
+    pub fn with_tags(self, random: u64) -> Keyspace {
         *self.tags.log.write() = Log::starting_at(random);
-        let subscriber: Arc<dyn Subscriber> = self.tags.clone();
-        if !on {
-            self.unsubscribe(&subscriber);
-            return self.stored_databases().for_each(|db| self.tags.index.clear(db));
-        }
-        self.subscribe_to_changes(subscriber);
-        // A thread that loads data may hold a slot with changes from before the subscription.
-        let slots = self.stored_databases().filter_map(|db| self.slots(db)).flatten();
-        slots.for_each(|slot| drop(slot.lock()));
-        if !defers {
-            self.tags.bulk_changed(BulkChange::Filled(&|visit| self.visit_all(visit)));
-        }
-    }
-
-    /// Indexes the older entries of one more slot, in all databases. No value may be cold, and the exclusive section must not
-    /// begin meanwhile.
-    pub fn index_next_slot(&self) {
-        let Some(slot) = self.tags.unindexed_slots().checked_sub(1).and_then(Slot::new) else {
-            return;
-        };
-        for db in self.stored_databases().filter(|db| !self.is_empty(*db)) {
-            self.visit_slots(db, [slot], &mut |db, it| self.tags.update(db, it.key(), Some(it)));
-        }
-        self.tags.unindexed.store(slot.get(), Ordering::Release);
+        self.subscribe_to_changes(self.tags.clone());
+        self
     }
 }
 

@@ -64,6 +64,7 @@ impl Keyspace {
 impl View<'_> {
     /// Writes a string with a note over whatever the key held.
     pub fn set_item(&mut self, key: &[u8], text: &[u8], note: Note, when: Option<Millis>) {
+        self.keyspace.watch_for_tags(text);
         let integer = if text.len() <= 20 { number::parse_i64(text) } else { None };
         let spot = self.live(key);
         if let Some(spot) = spot {

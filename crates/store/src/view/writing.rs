@@ -173,6 +173,12 @@ impl View<'_> {
         key: &[u8],
         edit: impl FnOnce(&mut Vec<u8>) -> (R, Impact),
     ) -> Result<R, WrongType> {
+        let keyspace = self.keyspace;
+        let edit = |text: &mut Vec<u8>| {
+            let outcome = edit(text);
+            keyspace.watch_for_tags(text);
+            outcome
+        };
         let Some(spot) = self.live(key) else {
             let mut text = Vec::new();
             let (result, impact) = edit(&mut text);
@@ -224,6 +230,7 @@ impl View<'_> {
             }
             other => other,
         };
+        self.watch_value_for_tags(&value);
         match self.live(key) {
             Some(spot) => {
                 let when = self.resolve(spot, deadline);
@@ -240,6 +247,7 @@ impl View<'_> {
         if self.live(key).is_some() {
             return false;
         }
+        self.watch_value_for_tags(&value);
         let record = match value {
             Value::Text(text) if text.len() <= 20 => match number::parse_i64(&text) {
                 Some(value) => Record::integer(key, value, when),
@@ -254,9 +262,17 @@ impl View<'_> {
         true
     }
 
+    #[inline]
+    fn watch_value_for_tags(&self, value: &Value) {
+        if let Value::Text(text) = value {
+            self.keyspace.watch_for_tags(text);
+        }
+    }
+
     /// Puts a whole record, its deadline included, over whatever its key held (RENAME, COPY, MOVE). That makes the key
     /// anew, where writing a value does not. Whoever took it elsewhere has looked at its new key before.
     pub fn put_record(&mut self, mut record: Record) {
+        self.keyspace.watch_record_for_tags(record.as_ref());
         let key = record.key().to_vec();
         if !self.keyspace.lanes().are_idle() {
             let (db, at) = (self.keyspace.physical(self.db), self.locate(&key));
@@ -387,6 +403,7 @@ impl View<'_> {
     /// Writes a text over whatever the key held, never as an integer; `raw`: OBJECT ENCODING says so,
     /// however short it is.
     pub fn set_text(&mut self, key: &[u8], text: &[u8], deadline: Deadline, raw: bool) {
+        self.keyspace.watch_for_tags(text);
         let Some(spot) = self.live(key) else {
             self.add(
                 key,

@@ -311,7 +311,7 @@ fn a_region_that_joins_later_adopts_the_rules() {
 #[test]
 #[ignore = "needs several servers"]
 fn a_replica_of_version_0_5_holds_the_group_at_the_second_rules() {
-    let (a, b) = (Site::start(&["--cache-tags", "yes"]), Site::start(&[]));
+    let (a, b) = (Site::start(&[]), Site::start(&[]));
     let mut link = b.server.connect();
     link.ask("REPLCONF listening-port 1 capa eof capa psync2 larder 1 capa region-rules-2");
     let _ = link.ask_any("PSYNC ? -1");
@@ -320,10 +320,9 @@ fn a_replica_of_version_0_5_holds_the_group_at_the_second_rules() {
     until("the status names the release", || {
         geo(&format!("status {}", a.address())).1.contains("upgrade it to Larder 0.6.0")
     });
-    for line in ["FLUSHDB", "CACHE.INVALIDATE MATCH c:*"] {
+    for line in ["FLUSHDB", "CACHE.INVALIDATE MATCH c:*", "CACHE.INVALIDATE TAGS menu"] {
         assert!(a.ask_error(line).contains("until every node of every region"), "{line}");
     }
-    assert!(a.ask_error("CACHE.INVALIDATE TAGS menu").contains("tags are off"));
     assert_eq!(a.ask("CACHE.INVALIDATE MATCH local:*"), 0);
     drop(link);
     until_rules(&a, "3");

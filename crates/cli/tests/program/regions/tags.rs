@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use larder_testing::until;
 
-use super::{Site, cluster, create, cut, move_slots, pair_with, set_cut};
+use super::{Site, cluster, create, cut, move_slots, pair, set_cut};
 use crate::harness::run;
 
 const PREFIXES: &str = "--invalidate c: --shared s:";
-const TAGS: [&str; 2] = ["--cache-tags", "yes"];
 
 fn store(site: &Site, key: &str) {
     site.ask(format!("CACHE.SET {key} v TTL 600000 TAGS 1 menu"));
@@ -17,8 +16,8 @@ fn store(site: &Site, key: &str) {
 #[test]
 #[ignore = "needs several servers"]
 fn each_kind_deletes_only_invalidate_keys_elsewhere() {
-    let (a, b) = pair_with(PREFIXES, &TAGS);
-    let replica = Site::replica_of(&a, &TAGS);
+    let (a, b) = pair(PREFIXES);
+    let replica = Site::replica_of(&a, &[]);
     a.ask("SET s:k x");
     store(&b, "local");
     for line in
@@ -42,7 +41,7 @@ fn each_kind_deletes_only_invalidate_keys_elsewhere() {
 #[test]
 #[ignore = "needs several servers"]
 fn a_refused_invalidation_travels_nowhere_and_a_load_elsewhere_is_voided() {
-    let (a, b) = pair_with(PREFIXES, &TAGS);
+    let (a, b) = pair(PREFIXES);
     a.ask("ACL SETUSER shop on >secret ~c:shop:* +@all");
     b.ask("MSET c:shop:1 x c:other x");
     let mut shop = a.server.connect();
@@ -58,7 +57,7 @@ fn a_refused_invalidation_travels_nowhere_and_a_load_elsewhere_is_voided() {
 #[test]
 #[ignore = "needs several servers"]
 fn an_invalidation_outlasts_a_cut_a_restart_and_a_slot_move_and_runs_once() {
-    let options = [&TAGS[..], &["--region-tombstone-margin", "600"]].concat();
+    let options = ["--region-tombstone-margin", "600"];
     let (nodes, mut b) = (cluster(2, Duration::ZERO, &options), Site::start(&options));
     create(PREFIXES, &[&nodes[0], &b]);
     let all = [&nodes[0], &nodes[1], &b];

@@ -1,13 +1,11 @@
 //! Runs the invalidations by tag or pattern that arrive from other regions.
 
-use std::time::Duration;
-
 use larder_base::{Slot, glob};
 use larder_regions::link::LinkError;
 use larder_regions::{Invalidations, Selector, Slots};
 use larder_store::keyspace::tags::{GROUP_SLOTS, Position};
 
-use super::{DB, Primary, is_serving};
+use super::{DB, Primary};
 use crate::regions::host::RegionHost;
 use crate::system::clock::now;
 
@@ -48,9 +46,6 @@ fn delete_tagged(
     slots: &Slots,
 ) -> Result<(), LinkError> {
     let (engine, index) = (server.engine(), server.engine().keyspace.tags());
-    while index.unindexed_slots() > 0 && is_serving(server) {
-        std::thread::sleep(Duration::from_millis(10));
-    }
     let tags = index.invalidate(DB, &[name]);
     for group in (0..).step_by(GROUP_SLOTS.into()).map_while(Slot::new) {
         let mut position = Some(Position::default());

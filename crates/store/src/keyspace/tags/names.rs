@@ -11,7 +11,7 @@ pub const TAGGED_ABSENT: u8 = 6;
 pub const TAGS_MAX: usize = 1024;
 
 /// Whether a string begins like an entry with tags.
-#[inline]
+#[inline(always)]
 pub(crate) fn is_tagged(text: &[u8]) -> bool {
     matches!(text, [b'L', 1, TAGGED_VALUE | TAGGED_ABSENT, ..])
 }

@@ -9,17 +9,15 @@ use crate::{Deadline, Settings};
 const DB: DbIndex = DbIndex(0);
 
 fn node(random: u64) -> Keyspace {
-    let keyspace = Keyspace::new(KeyHasher::new(1, 2), 2);
-    keyspace.switch_tags(true, random, false);
-    keyspace
+    Keyspace::new(KeyHasher::new(1, 2), 2).with_tags(random)
 }
 
 fn entry(body: &[u8]) -> Vec<u8> {
     [&b"L\x01\x05"[..], &[0; names::HEAD - 3], body].concat()
 }
 
-fn admits(node: &Keyspace, ticket: Option<u64>) -> bool {
-    node.tags().admit(DB, node.locate(b"k"), ticket.unwrap(), &[b"t"])
+fn admits(node: &Keyspace, ticket: u64) -> bool {
+    node.tags().admit(DB, node.locate(b"k"), ticket, &[b"t"])
 }
 
 fn finds(node: &Keyspace, tag: &[u8]) -> bool {
@@ -51,6 +49,45 @@ fn an_admitted_key_is_found_before_its_slot_is_unlocked_and_until_it_goes() {
     assert!(finds(&node, b"t") && finds(&node, b"t") && !finds(&node, b"old"));
     lock().delete(b"k");
     assert_eq!(node.tags().index_bytes(), 0);
+}
+
+#[test]
+fn the_first_entry_with_tags_is_indexed_however_it_is_written() {
+    use std::sync::Arc;
+
+    use crate::note::Note;
+    use crate::{Record, Value, View};
+
+    fn value(text: &[u8]) -> Value {
+        Value::Text(Arc::new(text.to_vec()))
+    }
+    let writes: [fn(&mut View<'_>, &[u8]); 6] = [
+        |view, text| view.set_string(b"k", text, Deadline::None),
+        |view, text| view.set_item(b"k", text, Note::default(), None),
+        |view, text| view.put(b"k", value(text), Deadline::None),
+        |view, text| {
+            view.delete(b"k");
+            assert!(view.put_new(b"k", value(text), None));
+        },
+        |view, text| view.put_record(Record::boxed(b"k", value(text), None)),
+        |view, text| view.edit_string(b"k", |old| *old = text.to_vec()).unwrap(),
+    ];
+    let settings = Settings::default();
+    for (number, write) in writes.into_iter().enumerate() {
+        for (padding, replaces) in [(0, false), (0, true), (100_000, false), (100_000, true)] {
+            let text = entry(&[&b"\0\x01\x01t"[..], &vec![0; padding]].concat());
+            let (node, adopter) = (node(1), node(2));
+            let lock = || node.view(&settings, DB, &[node.locate(b"k")], Millis(1));
+            if replaces {
+                lock().set_string(b"k", &vec![b'x'; text.len()], Deadline::None);
+            }
+            assert!(!node.filters_tags(), "a keyspace without tags pays for them");
+            write(&mut lock(), &text);
+            assert!(finds(&node, b"t"), "write {number}, {padding} bytes, replaces: {replaces}");
+            adopter.adopt(&node);
+            assert!(finds(&adopter, b"t") && adopter.filters_tags());
+        }
+    }
 }
 
 #[test]

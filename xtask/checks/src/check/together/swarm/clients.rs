@@ -15,7 +15,7 @@ mod values;
 use anyhow::Result;
 
 use super::app::App;
-use super::features::{CACHE_TAGS, CLUSTER, REGIONS, Row};
+use super::features::{CLUSTER, REGIONS, Row};
 use super::ledger::Promise;
 
 pub use careless::Filler;
@@ -69,10 +69,7 @@ pub const CLIENTS: &[ClientRow] = &[
     client("leaderboard", one::<counters::Leaderboard>),
     client("keys-with-ttls", one::<expiring::Sessions>),
     client("leases", one::<expiring::Leases>),
-    ClientRow {
-        row: Row { name: "tags-and-patterns", needs: &[&[CACHE_TAGS]] },
-        make: tags::threads,
-    },
+    client("tags-and-patterns", tags::threads),
     client("searches", one::<search::Searches>),
     client("stops-reading", || {
         vec![Box::<careless::Deaf>::default(), Box::<careless::SlowScripts>::default()]

@@ -33,7 +33,6 @@ pub const NO_LOSS: &str = "no-loss";
 pub const REGIONS: &str = "regions";
 /// Database 0, in which all clients work, is unsharded.
 pub const UNSHARDED: &str = "unsharded-database";
-pub const CACHE_TAGS: &str = "cache-tags";
 pub const AOF_EVERYSEC: &str = "aof-everysec";
 pub const AOF_ON_REPLICAS: &str = "aof-rely-on-replicas";
 pub const AOF_ALWAYS: &str = "aof-always";
@@ -67,7 +66,6 @@ pub const FEATURES: &[Feature] = &[
     feature(NO_LOSS, "failover", ""),
     feature(REGIONS, "regions", "region-tombstone-margin 2"),
     feature(UNSHARDED, "databases", ""),
-    feature(CACHE_TAGS, "tags", "cache-tags yes"),
     feature("zstd", "compression", "value-compression zstd"),
     feature("lz4", "compression", "value-compression lz4"),
     feature("snapshots", "persistence", "save 2 1"),
@@ -80,11 +78,7 @@ pub const FEATURES: &[Feature] = &[
     feature(AOF_ALWAYS, "persistence", "appendonly yes\nappendfsync always"),
     feature(TLS, "tls", "tls-replication yes\ntls-cluster yes\ntls-regions yes"),
     feature(USERS, "users", "masteruser nodes\nregion-user link\nuser default off"),
-    feature(
-        "confined",
-        "confinement",
-        "acl-filter-listings yes\ncluster-require-secret yes\ncluster-secret of-the-swarm",
-    ),
+    feature("confined", "confinement", "acl-filter-listings yes\ncluster-secret of-the-swarm"),
     Feature {
         row: Row { name: FOLLOW_PRIMARY, needs: &[CLUSTER] },
         ..feature(FOLLOW_PRIMARY, "following", "forward-follow-primary yes")
