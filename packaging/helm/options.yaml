@@ -282,7 +282,7 @@ cluster-witness: {"pattern":"yes|no"}
 no-loss-copies: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 cluster-seeds: {}
 cluster-secret: {"fileOnly":true}
-cluster-require-secret: {"pattern":"yes|no"}
+cluster-require-secret: {"pattern":"auto|yes|no"}
 cluster-allow-reads-when-down: {"pattern":"yes|no"}
 cluster-allow-pubsubshard-when-down: {"pattern":"yes|no"}
 cluster-link-sendbuf-limit: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","18446744073709551615"]}

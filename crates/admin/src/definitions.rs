@@ -66,7 +66,8 @@ pub(crate) type ByNode = Vec<(NodeId, Definitions)>;
 #[must_use]
 pub fn is_secret_option(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    let is_switch = options::find(&name).is_some_and(|(_, row, _)| row.kind == Kind::Bool);
+    let is_switch = options::find(&name)
+        .is_some_and(|(_, row, _)| matches!(row.kind, Kind::Bool | Kind::Choice(_)));
     !is_switch && ["pass", "auth", "secret"].iter().any(|ending| name.ends_with(ending))
 }
 

@@ -28,6 +28,6 @@ pub use typed::{Config, SetError};
 pub use values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, KeyspaceEvents,
     LogFormat, LogLevel, LogTime, MemcachedProtocol, MemoryLimit, Offload, OomScoreAdj,
-    OutputLimit, OutputLimits, Permission, ProtectedMode, PubsubDefault, Secret, StoredSettings,
-    Supervision, TlsAuthClients, TlsUser, ValueCompression,
+    OutputLimit, OutputLimits, Permission, ProtectedMode, PubsubDefault, Secret, SecretRequirement,
+    StoredSettings, Supervision, TlsAuthClients, TlsUser, ValueCompression,
 };

@@ -14,7 +14,8 @@ use super::values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, FromValue,
     KeyspaceEvents, LogFormat, LogLevel, LogTime, MemcachedProtocol, MemoryLimit, Offload,
     OomScoreAdj, OutputLimits, Permission, ProtectedMode, PubsubDefault, Reason, Secret,
-    StoredSettings, Supervision, TlsAuthClients, TlsUser, Value, ValueCompression, parse,
+    SecretRequirement, StoredSettings, Supervision, TlsAuthClients, TlsUser, Value,
+    ValueCompression, parse,
 };
 
 macro_rules! config {
@@ -354,8 +355,6 @@ config! {
     forward_close_on_unknown: bool = "forward-close-on-unknown",
     /// A forwarded MULTI without WATCH may be split by slot.
     forward_split_transactions: bool = "forward-split-transactions",
-    /// The tags of cache entries are indexed.
-    cache_tags: bool = "cache-tags",
     /// A forwarded RENAME may cross slots.
     forward_rename_across_slots: bool = "forward-rename-across-slots",
     /// The cluster cures risks of losing a zone or machine by itself.
@@ -369,7 +368,7 @@ config! {
     /// What a node and its seeds prove to each other.
     cluster_secret: Secret = "cluster-secret",
     /// Unknown nodes must prove it.
-    cluster_require_secret: bool = "cluster-require-secret",
+    cluster_require_secret: SecretRequirement = "cluster-require-secret",
     /// In no-loss mode, writes are refused while the shard has fewer in-sync members.
     no_loss_copies: usize = "no-loss-copies",
     /// Reads are served while the cluster is down.
@@ -681,6 +680,15 @@ impl Config {
     /// How many databases this server has: a node of a cluster has a number of its own.
     pub fn databases_in_use(&self) -> usize {
         usize::from(if self.cluster_enabled { self.cluster_databases } else { self.databases })
+    }
+
+    /// Whether the cluster bus keeps out unknown nodes that cannot prove `cluster-secret`.
+    pub fn requires_secret(&self) -> bool {
+        match self.cluster_require_secret {
+            SecretRequirement::Auto => !self.cluster_secret.is_empty(),
+            SecretRequirement::Yes => true,
+            SecretRequirement::No => false,
+        }
     }
 
     /// `hz`, held between 1 and 500.

@@ -123,7 +123,7 @@ fn apply_keeps_a_user_of_the_files_after_its_rotation() {
 #[test]
 #[ignore = "needs several servers"]
 fn a_stranger_joins_only_by_invitation() {
-    let mut cluster = Operated::start("a", "cluster-secret right\ncluster-require-secret yes");
+    let mut cluster = Operated::start("a", "cluster-secret right");
     cluster.add(PROGRAM, "");
     cluster.add(PROGRAM, "cluster-secret right");
     let meet = |from: usize, to: usize| {

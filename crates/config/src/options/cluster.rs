@@ -1,6 +1,6 @@
 //! Rows: cluster mode. They must never know nodes.
 
-use super::super::values::EndpointType;
+use super::super::values::{EndpointType, SecretRequirement};
 use super::{Announced, INT, Kind, Row};
 
 pub(super) static ROWS: &[Row] = &[
@@ -113,9 +113,9 @@ pub(super) static ROWS: &[Row] = &[
     ),
     Row::new(
         "cluster-require-secret",
-        Kind::Bool,
-        "no",
-        "An unknown node gets no answer on the cluster bus until it has proved cluster-secret, or CLUSTER MEET on a node of the cluster has named it.",
+        Kind::Choice(SecretRequirement::NAMES),
+        "auto",
+        "An unknown node gets no answer on the cluster bus until it has proved cluster-secret, or CLUSTER MEET on a node of the cluster has named it. auto means yes if cluster-secret is set.",
     ),
     Row::new("cluster-allow-reads-when-down", Kind::Bool, "no", "Serves reads while the cluster is down."),
     Row::new(

@@ -44,6 +44,17 @@ choice! {
     }
 }
 choice! {
+    /// `cluster-require-secret`: whether an unknown node must prove the secret on the cluster bus.
+    SecretRequirement {
+        /// If `cluster-secret` is set.
+        Auto = "auto",
+        /// Always. Without a secret, only CLUSTER MEET admits a node.
+        Yes = "yes",
+        /// Never.
+        No = "no",
+    }
+}
+choice! {
     /// `maxmemory-policy`.
     EvictionPolicy {
         /// Least recently used of the keys with a time to live.

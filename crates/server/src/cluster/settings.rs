@@ -120,7 +120,7 @@ fn upkeep(config: &Config) -> UpkeepSettings {
         balance_delay_ms: config.cluster_balance_delay,
         seeds: seeds.map(seed).collect(),
         secret: ClusterSecret::new(config.cluster_secret.reveal()),
-        requires_secret: config.cluster_require_secret,
+        requires_secret: config.requires_secret(),
     }
 }
 

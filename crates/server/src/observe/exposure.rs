@@ -49,6 +49,6 @@ fn has_open_bus(config: &Config) -> bool {
         |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     config.cluster_enabled
         && !config.tls_cluster
-        && !config.cluster_require_secret
+        && !config.requires_secret()
         && !config.bind.iter().all(|host| is_local(host.trim_start_matches('-')))
 }
