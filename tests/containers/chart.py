@@ -142,7 +142,11 @@ def resize(cache: Release, checker: Checker, shards: int, replicas: int, kills: 
     processes = {pod.name: pod.process for pod in cache.pods()}
     if kills:
         threading.Thread(target=kill_apply_in_move, args=[cache], daemon=True).start()
-    cache.upgrade(shards=shards, replicas=replicas, noLoss=False, allowCrossslot=old_shards == 1 < shards)
+    # Leaving no-loss mode needs consent.
+    is_no_loss = "no_loss_in_sync" in cache.connect(7000).info()
+    cache.upgrade(
+        shards=shards, replicas=replicas, noLoss=False, acceptLoss=is_no_loss, allowCrossslot=old_shards == 1 < shards
+    )
     assert cache.pods("apply")[0].starts == 1 + kills
     nodes = cache.connect(7000).execute_command("CLUSTER NODES").values()
     assert (len(nodes), sum(bool(one["slots"]) for one in nodes)) == (shards * (replicas + 1), shards), "Helm was early"

@@ -30,10 +30,12 @@ pub struct Declaration {
     pub shape: Shape,
     /// Accepts a shape that would not survive the loss of a zone.
     pub allows_risk: bool,
-    /// Rebuilds a shard whose nodes have all returned without their files.
+    /// Rebuilds a shard whose nodes have all returned without their files, and accepts that writes become less durable.
     pub accepts_loss: bool,
     /// Accepts the eviction of keys that the present options protect.
     pub allows_eviction: bool,
+    /// Accepts that a password goes, or an option that keeps strangers out.
+    pub allows_open_access: bool,
     /// Accept a second shard although it would refuse requests that the nodes have seen.
     pub allows_cross_slot: bool,
     /// Accepts a new replica that is too small for its primary.
@@ -69,6 +71,8 @@ struct File {
     accept_loss: bool,
     #[serde(default)]
     allow_eviction: bool,
+    #[serde(default)]
+    allow_open_access: bool,
     #[serde(default)]
     allow_crossslot: bool,
     #[serde(default)]
@@ -113,6 +117,7 @@ impl Declaration {
             allows_risk: false,
             accepts_loss: false,
             allows_eviction: false,
+            allows_open_access: false,
             allows_cross_slot: false,
             allows_small_replica: false,
             restarts_pods: false,
@@ -224,6 +229,7 @@ impl File {
             allows_risk: self.allow_risk,
             accepts_loss: self.accept_loss,
             allows_eviction: self.allow_eviction,
+            allows_open_access: self.allow_open_access,
             allows_cross_slot: self.allow_crossslot,
             allows_small_replica: self.allow_small_replica,
             keep_options: self.keep_options.into_iter().map(option).collect::<Result<_, _>>()?,

@@ -21,8 +21,8 @@ use self::stateful_set::StatefulSet;
 use crate::backup::Place;
 use crate::operation::declared::{self, NormalForms};
 use crate::operation::{
-    Change, Failure, Operator, Options, Outcome, Plan, Session, Task, Wish, change_settings,
-    reshape,
+    Change, Consents, Failure, Operator, Options, Outcome, Plan, Session, Task, Wish,
+    change_settings, reshape,
 };
 use crate::pool::Pool;
 use crate::restore::{Existing, Extent, Wanted, check_files, restore};
@@ -254,8 +254,6 @@ impl Applier {
             no_loss: declaration.no_loss,
             unsharded: declaration.unsharded,
             allows_risk: declaration.allows_risk,
-            accepts_loss: declaration.accepts_loss,
-            allows_eviction: declaration.allows_eviction,
             data_bytes_max: start.rollout.as_ref().and_then(|it| it.data_bytes_max),
             has_one_size: declaration.stateful_set.is_some(),
             changes: &changes,
@@ -264,6 +262,11 @@ impl Applier {
         };
         session.options.allows_cross_slot = declaration.allows_cross_slot;
         session.options.allows_small_replica = declaration.allows_small_replica;
+        session.options.consents = Consents {
+            eviction: declaration.allows_eviction,
+            loss: declaration.accepts_loss,
+            open_access: declaration.allows_open_access,
+        };
         reshape(session, &wish)
     }
 }
@@ -289,6 +292,8 @@ fn keep_options(session: &mut Session, declaration: &Declaration) -> Result<Decl
         let mut changes = declared::option_changes(session, &kept)?;
         changes.retain(|change| matches!(change, Change::SetOption { .. }));
         if !changes.is_empty() {
+            // Some node runs with each of these values already, so they end no protection of the cluster.
+            session.options.consents = Consents::ALL;
             change_settings(session, &changes)?;
         }
     }

@@ -6,6 +6,7 @@
 //! [`Session::survey`], and passes it to [`Session::execute`].
 
 mod conditions;
+mod consent;
 mod database_kinds;
 mod database_usage;
 mod dead_links;
@@ -35,6 +36,7 @@ mod steps;
 mod weighing;
 pub(crate) mod window;
 
+pub use consent::Consents;
 pub use database_kinds::set_databases;
 pub(crate) use database_kinds::{KindChange, unable_member};
 pub use database_usage::{Database, Request, list_databases};

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use larder_base::{DatabaseSet, Slot};
 use larder_cluster::NodeId;
-use larder_cluster::layout::{Address, Layout, Node};
+use larder_cluster::layout::{Address, Domain, Layout, Node};
 use larder_cluster::roster::KEEPERS_MIN;
 
+use super::consent::Harm;
 use super::database_kinds::KindChange;
 use super::failure::{Failure, Remedy};
 use super::session::{Outcome, Plan, Session, Task};
@@ -34,8 +35,6 @@ pub struct Wish<'a> {
     /// `None` leaves the list as it is.
     pub unsharded: Option<DatabaseSet>,
     pub allows_risk: bool,
-    pub accepts_loss: bool,
-    pub allows_eviction: bool,
     /// The memory for data in the containers that the nodes have, or are about to get.
     pub data_bytes_max: Option<u64>,
     /// The nodes are the pods of one StatefulSet, whose sizes differ only during a rollout.
@@ -83,7 +82,7 @@ pub fn reshape(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failur
         session.refresh()?;
     }
     if !is_new && !lost_shards::find(session.survey(), &ids).is_empty() {
-        return lost_shards::rebuild(session, &ids, &new, wish.accepts_loss);
+        return lost_shards::rebuild(session, &ids, &new, session.options.consents.loss);
     }
     if !is_new
         && wish.is_watching
@@ -184,7 +183,9 @@ fn postpone(session: &mut Session, wish: &Wish<'_>, cause: Failure) -> Result<Ou
         session.dismiss_guests();
         let (mut changes, _) = declared::split_off_lower_limits(session, wish.changes)?;
         // Otherwise the postponed plan would find no protection left to respect.
-        changes.retain(|change| wish.allows_eviction || !protection::depends_on(change));
+        let allows_eviction = session.options.consents.eviction;
+        changes.retain(|change| allows_eviction || !protection::depends_on(change));
+        changes.retain(|change| declared::is_consented(session, change));
         if !changes.is_empty() {
             declared::change_alone(session, &changes)?;
         }
@@ -261,7 +262,7 @@ pub fn unrest(survey: &Survey) -> Option<String> {
 
 /// Refuses a wish that costs protected keys, either while the slots are still in place or in the layout `after`.
 fn check_protection(session: &mut Session, wish: &Wish<'_>, after: &Layout) -> Result<(), Failure> {
-    if wish.allows_eviction {
+    if session.options.consents.eviction {
         return Ok(());
     }
     protection::check(session, wish.changes, after, wish.data_bytes_max)?;
@@ -304,6 +305,7 @@ fn plan_all(
     keepers::assume(&mut draft.layout, has_keepers, no_loss);
     let (switches_off, switches_on) = plan_modes(session, wish)?;
     check_zones(session, wish, draft)?;
+    check_redundancy(session, wish, draft)?;
     check_protection(session, wish, &draft.layout)?;
     let settings = declared::plan(session, wish.changes, draft)?;
 
@@ -385,6 +387,9 @@ fn plan_modes(
         let advice = "No-loss mode needs them. Declare more nodes, or switch that mode off.";
         keepers::require_enough_nodes(wish.nodes.len(), advice)?;
     } else {
+        let sentence = "No-loss mode is switched off, so a failover may lose acknowledged writes. To prevent that, declare noLoss.";
+        let ended = layout.is_no_loss.then(|| (Harm::Loss, sentence.to_owned()));
+        session.options.consents.require(ended.into_iter().collect())?;
         keepers::extend(&mut off, &layout, layout.has_keepers(), false);
         layout.is_no_loss = false;
     }
@@ -415,6 +420,25 @@ fn check_zones(session: &Session, wish: &Wish<'_>, draft: &Draft) -> Result<(), 
             "Spread the nodes evenly over three or more zones (availability-zone). To go on as they are, add --allow-risk, or \
              allowRisk in the file.",
         )
+    })
+}
+
+/// Refuses a shape that would not survive the loss of some node, if the cluster survives that of any now.
+fn check_redundancy(session: &Session, wish: &Wish<'_>, draft: &Draft) -> Result<(), Failure> {
+    let fatal_node = |layout: &Layout| {
+        layout.losses().into_iter().find(|loss| matches!(loss.domain, Domain::Node(_)))
+    };
+    let before = session.layout();
+    let is_whole =
+        before.unassigned().is_empty() && conditions::all_answer(session.survey()).is_none();
+    if wish.allows_risk || !is_whole || fatal_node(before).is_some() {
+        return Ok(());
+    }
+    fatal_node(&draft.layout).map_or(Ok(()), |loss| {
+        let problem = format!("This change ends a protection. {}", loss.sentence(&draft.layout));
+        Err(Failure::new(problem).advise(
+            "Declare a replica for each shard, and at least three nodes. To go on as declared, add --allow-risk, or allowRisk in the file.",
+        ))
     })
 }
 

@@ -50,6 +50,8 @@ pub struct Options {
     pub allows_cross_slot: bool,
     /// Give a shard a replica even if it is too small for its primary.
     pub allows_small_replica: bool,
+    /// The protections that a change of users, options or modes may end.
+    pub consents: super::consent::Consents,
     /// Store changed users and options in the cluster's settings, or else in the nodes' configuration and ACL files.
     pub saves_files: bool,
 }

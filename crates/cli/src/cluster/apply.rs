@@ -49,15 +49,18 @@ pub struct Arguments {
     /// A member of the cluster, if all declared nodes are new
     #[arg(long, value_name = "NODE", conflicts_with = "watch")]
     from: Option<Address>,
-    /// Accept a shape that would not survive the loss of a zone
+    /// Accept a shape that would not survive the loss of a zone, or no longer that of a node
     #[arg(long)]
     allow_risk: bool,
-    /// Rebuild a shard whose nodes have all returned without their files
+    /// Rebuild a shard whose nodes have all returned without their files, or accept that writes become less durable
     #[arg(long)]
     accept_loss: bool,
     /// Accept the eviction of keys that the cluster's present options protect
     #[arg(long)]
     allow_eviction: bool,
+    /// Accept that a user loses its password, or that an option no longer keeps strangers out
+    #[arg(long)]
+    allow_open_access: bool,
     /// Accept a second shard although it would refuse requests that the nodes have seen
     #[arg(long)]
     allow_crossslot: bool,
@@ -124,6 +127,7 @@ impl Arguments {
         declaration.allows_risk |= self.allow_risk;
         declaration.accepts_loss |= self.accept_loss;
         declaration.allows_eviction |= self.allow_eviction;
+        declaration.allows_open_access |= self.allow_open_access;
         declaration.allows_cross_slot |= self.allow_crossslot;
         declaration.allows_small_replica |= self.allow_small_replica;
         declaration.restarts_pods = self.restart_pods;

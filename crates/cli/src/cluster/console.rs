@@ -96,6 +96,7 @@ impl Conduct {
             key_by_key: false,
             allows_cross_slot: false,
             allows_small_replica: false,
+            consents: larder_admin::operation::Consents::default(),
             saves_files: true,
         };
         (options, operator(self.yes))

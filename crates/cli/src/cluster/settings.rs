@@ -4,7 +4,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use larder_admin::operation::{self, Change, Failure, Listed, Outcome, Rotation, Session};
+use larder_admin::operation::{
+    self, Change, Consents, Failure, Listed, Outcome, Rotation, Session,
+};
 use larder_admin::{Access, Address, Pool, is_secret_option};
 
 use super::console::{self, say};
@@ -48,7 +50,7 @@ pub enum KeyGroup {
         #[arg(required = true, value_name = "RULE")]
         rules: Vec<String>,
         #[command(flatten)]
-        saving: Saving,
+        terms: Terms,
     },
     /// Remove groups by their names; their keys are not deleted
     Remove(Names),
@@ -73,6 +75,22 @@ pub struct Saving {
     /// Change only the running nodes, and store nothing
     #[arg(long)]
     no_save: bool,
+}
+
+/// How a change is made, and which protections it may end.
+#[derive(Args)]
+pub struct Terms {
+    #[command(flatten)]
+    saving: Saving,
+    /// Accept the eviction of keys that the cluster's present options protect
+    #[arg(long)]
+    allow_eviction: bool,
+    /// Accept that writes become less durable, as without the AOF
+    #[arg(long)]
+    accept_loss: bool,
+    /// Accept that a user loses its password, or that an option no longer keeps strangers out
+    #[arg(long)]
+    allow_open_access: bool,
 }
 
 #[derive(Args)]
@@ -100,7 +118,7 @@ pub struct UserSet {
     #[command(flatten)]
     password: NewPassword,
     #[command(flatten)]
-    saving: Saving,
+    terms: Terms,
 }
 
 #[derive(Args)]
@@ -111,7 +129,7 @@ pub struct Names {
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
-    saving: Saving,
+    terms: Terms,
 }
 
 #[derive(Args)]
@@ -133,7 +151,7 @@ pub struct ConfigSet {
     #[command(flatten)]
     password: NewPassword,
     #[command(flatten)]
-    saving: Saving,
+    terms: Terms,
 }
 
 #[derive(Args)]
@@ -199,12 +217,12 @@ impl KeyGroup {
     pub fn run(&self, access: Access) -> Result<(), String> {
         let pool = console::pool(access);
         match self {
-            KeyGroup::Add { target, name, rules, saving } => {
+            KeyGroup::Add { target, name, rules, terms } => {
                 let rules: Vec<&str> = rules.iter().flat_map(|it| it.split_whitespace()).collect();
-                saving.run(pool, target, |session| operation::add_key_group(session, name, &rules))
+                terms.run(pool, target, |session| operation::add_key_group(session, name, &rules))
             }
-            KeyGroup::Remove(Names { target, names, saving }) => {
-                saving.run(pool, target, |session| operation::remove_key_groups(session, names))
+            KeyGroup::Remove(Names { target, names, terms }) => {
+                terms.run(pool, target, |session| operation::remove_key_groups(session, names))
             }
         }
     }
@@ -230,7 +248,7 @@ impl Settings {
     }
 }
 
-impl Saving {
+impl Terms {
     fn change(&self, pool: Pool, target: &Target, changes: &[Change]) -> Result<(), String> {
         self.run(pool, target, |session| operation::change_settings(session, changes))
     }
@@ -242,7 +260,12 @@ impl Saving {
         command: impl FnOnce(&mut Session) -> Result<Outcome, Failure>,
     ) -> Result<(), String> {
         target.conduct.run_with(pool, &target.address, |session| {
-            session.options.saves_files = !self.no_save;
+            session.options.saves_files = !self.saving.no_save;
+            session.options.consents = Consents {
+                eviction: self.allow_eviction,
+                loss: self.accept_loss,
+                open_access: self.allow_open_access,
+            };
             command(session)
         })
     }
@@ -281,18 +304,14 @@ impl UserSet {
         {
             pool.set_second_password(password.to_owned());
         }
-        self.saving.change(
-            pool,
-            &self.target,
-            &[Change::SetUser { name: self.name.clone(), rules }],
-        )
+        self.terms.change(pool, &self.target, &[Change::SetUser { name: self.name.clone(), rules }])
     }
 }
 
 impl Names {
     fn run(&self, access: Access, change: fn(String) -> Change) -> Result<(), String> {
         let changes: Vec<Change> = self.names.iter().cloned().map(change).collect();
-        self.saving.change(console::pool(access), &self.target, &changes)
+        self.terms.change(console::pool(access), &self.target, &changes)
     }
 }
 
@@ -317,7 +336,7 @@ impl ConfigSet {
         };
         let changes: Vec<Change> =
             pairs.iter().cloned().map(|[name, value]| Change::SetOption { name, value }).collect();
-        self.saving.change(console::pool(access), &self.target, &changes)
+        self.terms.change(console::pool(access), &self.target, &changes)
     }
 }
 

@@ -44,8 +44,9 @@ fn it_creates_changes_roles_shrinks_and_replaces() {
     cluster.expect(create, 0, &["Nothing to do"]);
     fill(&cluster[0]);
     let split = "apply @0 @1 @2 --shards 3 --replicas 0";
+    cluster.expect(&format!("{split} --yes"), 1, &["ends a protection", "--allow-risk"]);
     cluster.expect(
-        &format!("{split} --yes"),
+        &format!("{split} --yes --allow-risk"),
         0,
         &["an empty primary", "get CROSSSLOT", "3 nodes, 3 shards"],
     );
@@ -295,7 +296,12 @@ fn protected_keys_are_evicted_only_with_consent() {
     }
     let refusal = ["600 keys are at stake", "--allow-eviction", "Nothing was changed"];
     cluster.expect(&with(r#""maxmemory": "12mb""#), 1, &refusal);
-    cluster.expect(&format!("{} --dry-run", with("")), 0, &["leave maxmemory-policy"]);
+    cluster.expect(&with(""), 1, &["can evict about 600 keys", "--allow-eviction"]);
+    cluster.expect(
+        &format!("{} --dry-run --allow-eviction", with("")),
+        0,
+        &["leave maxmemory-policy"],
+    );
     cluster.expect(&with(r#""maxmemory-policy": "volatile-lru""#), 0, &[]);
     let one = declare(&cluster, r#""nodes": ["@0"], "shards": 1, "replicas": 0, "options": {}"#);
     cluster.expect(&one, 1, &refusal);

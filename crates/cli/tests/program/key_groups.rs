@@ -69,7 +69,10 @@ fn keys_without_a_ttl_are_reported_before_they_fill_the_memory() {
     }
     let (_, text) = tool(&status);
     assert!(text.contains("have no TTL. Largest prefixes: views/* (100 %). Give"), "{text}");
-    let cure = format!("key-group add {} cache prefix=views/ db=0 evict`", server.address());
+    let cure = format!(
+        "key-group add {} cache prefix=views/ db=0 evict --allow-eviction`",
+        server.address()
+    );
     assert!(text.contains(&cure), "{text}");
     let (_, metrics) = get(http, "/metrics");
     let ratio = metrics.lines().find_map(|line| line.strip_prefix("redis_unevictable_ratio "));
@@ -176,7 +179,9 @@ fn a_cache_without_ttls_turns_over_once_its_group_has_evict() {
         "SET views/first x",
     ]);
     let add = format!("cluster key-group add {} cache db=1 evict --yes", server.address());
-    let (has_succeeded, plan) = tool(&add);
+    let (has_succeeded, refusal) = tool(&add);
+    assert!(!has_succeeded && refusal.contains("--allow-eviction"), "{refusal}");
+    let (has_succeeded, plan) = tool(&format!("{add} --allow-eviction"));
     assert!(has_succeeded && plan.contains("evictable, such as 'views/first' (db 1). "), "{plan}");
 
     for number in 0..5000 {

@@ -10,7 +10,7 @@ use larder_config::user_limits::UserLimits;
 use super::change::{self, Change};
 use super::held::{Held, users_of_files};
 use super::{
-    DEFAULT_USER, answering, by_node, describe, lock, options_after, plan_changes,
+    DEFAULT_USER, answering, by_node, describe, lock, options_after, plan_consented,
     require_cluster_wide, side_effects, stored, trial,
 };
 use crate::definitions::{comparable_rules, is_secret_option};
@@ -143,10 +143,15 @@ pub fn split_off_lower_limits(
     Ok((at_once, lowering))
 }
 
+/// Whether a change ends no protection, or only those that the session has consent for.
+pub fn is_consented(session: &mut Session, change: &Change) -> bool {
+    side_effects::check(session, std::slice::from_ref(change), session.options.consents).is_ok()
+}
+
 /// Makes declared changes in a plan of their own.
 pub fn change_alone(session: &mut Session, changes: &[Change]) -> Result<Outcome, Failure> {
     lock(session)?;
-    let mut plan = plan_changes(session, changes)?;
+    let mut plan = plan_consented(session, changes)?;
     plan.warnings.extend(side_effects::of_declaration(session, changes)?);
     session.execute(&plan)
 }
@@ -185,7 +190,7 @@ pub fn plan(session: &mut Session, changes: &[Change], draft: &Draft) -> Result<
     steps.warnings =
         stored::check(session, changes).map_err(|it| change::without_secrets(it, changes))?;
     steps.warnings.extend(side_effects::of_declaration(session, changes)?);
-    steps.warnings.extend(side_effects::warnings(session, changes)?);
+    steps.warnings.extend(side_effects::check(session, changes, session.options.consents)?);
     for id in answering(session) {
         let options = options_after(session, id, changes)?;
         let slots = draft.slots(draft.layout.node(id).and_then(Node::primary).unwrap_or(id));

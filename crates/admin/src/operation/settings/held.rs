@@ -59,10 +59,19 @@ impl Held {
 
 /// The users that the files of any node declare. Earlier releases report none.
 pub(super) fn users_of_files(session: &mut Session) -> Result<Vec<String>, Failure> {
+    names_in_files(session, "user")
+}
+
+/// Those of them that need no password.
+pub(super) fn open_users_of_files(session: &mut Session) -> Result<Vec<String>, Failure> {
+    names_in_files(session, "nopass")
+}
+
+fn names_in_files(session: &mut Session, kind: &str) -> Result<Vec<String>, Failure> {
     let mut names = Vec::new();
     for id in answering(session) {
         let address = session.node(id)?.address.clone();
-        match session.pool.call(&address, &["SETTINGS", "FILEGET", "user"]) {
+        match session.pool.call(&address, &["SETTINGS", "FILEGET", kind]) {
             Err(error) if error.has_code("ERR") || error.has_code("LOADING") => {}
             reply => names.extend(lossy(&reply?).split(' ').map(str::to_owned)),
         }

@@ -14,6 +14,7 @@ mod min_replicas;
 mod origins;
 mod preconditions;
 mod rotation;
+mod safeguards;
 pub(super) mod secret;
 mod sentinels;
 mod side_effects;
@@ -30,6 +31,7 @@ pub use self::held::deleted_users;
 pub use self::listing::{Listed, list_options, list_users};
 pub(crate) use self::origins::{Origin, chosen_options};
 pub use self::rotation::{Rotation, rotate_password};
+use super::consent::Consents;
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session};
 use super::{conditions, room};
@@ -52,20 +54,26 @@ enum Way {
 /// Checks a batch of changes, shows the plan, and makes them on all nodes.
 ///
 /// # Errors
-/// Those of [`plan_changes`], or a step fails.
+/// Those of [`plan_changes`], a protection would end without consent, or a step fails.
 pub fn change_settings(session: &mut Session, changes: &[Change]) -> Result<Outcome, Failure> {
     changes.iter().try_for_each(require_cluster_wide)?;
     lock(session)?;
-    let plan = plan_changes(session, changes)?;
+    let plan = plan_consented(session, changes)?;
     session.execute(&plan)
 }
 
-/// The steps that make a batch of changes, after every node has checked it. The session must be locked.
+/// Like [`plan_changes`], but it refuses to end a protection without the session's consent.
+fn plan_consented(session: &mut Session, changes: &[Change]) -> Result<Plan<'static>, Failure> {
+    plan_batch(session, changes, true, session.options.consents)
+}
+
+/// The steps that make a batch of changes, after every node has checked it. The session must be locked. It is for the settings of a
+/// backup or of another server, so it only names the protections that end.
 ///
 /// # Errors
 /// A node would refuse a rule or a value, the change would lock out the caller or replication, or too few nodes answer.
 pub fn plan_changes(session: &mut Session, changes: &[Change]) -> Result<Plan<'static>, Failure> {
-    plan_batch(session, changes, true)
+    plan_batch(session, changes, true, Consents::ALL)
 }
 
 /// Like [`plan_changes`], for a further batch of the same plan. The first batch has handed out the cluster's secret by then.
@@ -73,13 +81,14 @@ pub(crate) fn plan_further(
     session: &mut Session,
     changes: &[Change],
 ) -> Result<Plan<'static>, Failure> {
-    plan_batch(session, changes, false)
+    plan_batch(session, changes, false, Consents::ALL)
 }
 
 fn plan_batch(
     session: &mut Session,
     changes: &[Change],
     gives_secret: bool,
+    consents: Consents,
 ) -> Result<Plan<'static>, Failure> {
     changes.iter().try_for_each(require_cluster_wide)?;
     let (way, mut plan) = choose_way(session)?;
@@ -88,7 +97,6 @@ fn plan_batch(
     }
     let text = describe(session, changes)?;
     plan.warnings.extend(sentinels::warning(session, changes));
-    plan.warnings.extend(side_effects::warnings(session, changes)?);
     let options = change::options(changes);
     plan.warnings.extend(min_replicas::warning(session, &options)?);
     for id in answering(session) {
@@ -100,6 +108,8 @@ fn plan_batch(
         Way::ByNode => by_node::extend(session, &mut plan, &text, changes),
     }
     .map_err(|failure| change::without_secrets(failure, changes))?;
+    // No consent helps against the refusals above, so they come first.
+    plan.warnings.extend(side_effects::check(session, changes, consents)?);
     Ok(plan)
 }
 

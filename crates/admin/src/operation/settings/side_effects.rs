@@ -1,5 +1,5 @@
-//! Warns of what a change of the settings takes away in passing: the protection of keys, the AOF, or a user. Each warning says how to
-//! keep it. It must never change a node.
+//! What a change of the settings takes away in passing. Ending a protection needs consent, and anything else gets a warning. Each
+//! sentence says how to keep what would go. It must never change a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +9,12 @@ use larder_store::expendable::Expendable;
 
 use super::change::Change;
 use super::held::{Held, users_of_files};
-use super::{DEFAULT_USER, answering, options_after};
+use super::{DEFAULT_USER, answering, options_after, safeguards};
 use crate::definitions::main_name;
 use crate::info::{Evicts, Info};
 use crate::kept;
 use crate::keys::lasting::Lasting;
+use crate::operation::consent::{Consents, Harm};
 use crate::operation::failure::Failure;
 use crate::operation::protection;
 use crate::operation::session::Session;
@@ -23,12 +24,19 @@ const POLICY: &str = "maxmemory-policy";
 /// The most keys that a warning shows.
 const SAMPLES_SHOWN: usize = 8;
 
-/// The warnings for any batch of changes.
-pub(super) fn warnings(session: &mut Session, changes: &[Change]) -> Result<Vec<String>, Failure> {
+/// Refuses a batch of changes that ends a protection without consent, and returns the warnings for any other.
+pub(super) fn check(
+    session: &mut Session,
+    changes: &[Change],
+    consents: Consents,
+) -> Result<Vec<String>, Failure> {
+    let mut ended = safeguards::of_users(session, changes)?;
+    let evictable = |sentence| (Harm::Eviction, sentence);
     let (mut warnings, mut exposed) = (BTreeSet::new(), 0);
     let mut samples = Vec::new();
     for id in answering(session) {
         let options = options_after(session, id, changes)?;
+        ended.extend(safeguards::of_options(session, id, &options)?);
         let policy = options.iter().find(|(name, _)| main_name(name) == POLICY).map(|it| &it.1);
         for (name, new) in &options {
             match main_name(name).as_str() {
@@ -38,22 +46,22 @@ pub(super) fn warnings(session: &mut Session, changes: &[Change]) -> Result<Vec<
                     let (Ok(old), Ok(new)) = (KeyGroups::parse(&old), KeyGroups::parse(new)) else {
                         continue;
                     };
-                    warnings.extend(about_kept_keys(&old, &new));
+                    ended.extend(about_kept_keys(&old, &new).map(evictable));
                     warnings.extend(about_evict(session, id, [&old, &new], policy, &mut samples)?);
                 }
-                "appendonly" => warnings.extend(about_aof(session, id, new)?),
                 POLICY => exposed += exposed_by_policy(session, id, new),
                 _ => {}
             }
         }
     }
-    warnings.extend((exposed > 0).then(|| {
-        format!(
+    ended.extend((exposed > 0).then(|| {
+        evictable(format!(
             "The new maxmemory-policy can evict about {exposed} keys that the present one protects. To keep them, leave the policy as it \
              is, or first name them in `larder cluster key-group add` with `keep`."
-        )
+        ))
     }));
-    warnings.extend(about_samples(&samples));
+    ended.extend(about_samples(&samples).map(evictable));
+    warnings.extend(consents.require(ended)?);
     warnings.extend(about_unset_users(session, changes)?);
     Ok(warnings.into_iter().collect())
 }
@@ -149,16 +157,6 @@ fn about_samples(samples: &[Lasting]) -> Option<String> {
             names.join(", ")
         )
     })
-}
-
-fn about_aof(session: &mut Session, id: NodeId, new: &str) -> Result<Option<String>, Failure> {
-    let ends = new.eq_ignore_ascii_case("no")
-        && session.option(id, "appendonly")?.is_some_and(|old| old == "yes");
-    Ok(ends.then(|| {
-        "The nodes stop writing their AOF, so a restart loses all writes since the last snapshot, or all data if `save` is empty. \
-         To keep the AOF, leave appendonly at yes."
-            .to_owned()
-    }))
 }
 
 /// The keys of a primary that only its present policy protects. Without a limit, `noeviction` is only the default and no decision.

@@ -289,7 +289,7 @@ fn unevictable(node: &Node) -> String {
     };
     let proposal = keys.group.as_ref().map_or_else(String::new, |group| {
         let address = node.name();
-        format!(" If they are cache entries, `larder cluster key-group add {address} {group}` makes them evictable as they are.")
+        format!(" If they are cache entries, `larder cluster key-group add {address} {group} --allow-eviction` makes them evictable as they are.")
     });
     format!(
         " Unevictable keys take {} % of its room, mostly because {cause}. {largest}. {cure}, or raise maxmemory.{proposal}",

@@ -42,12 +42,13 @@ pub fn unsaved(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
 }
 
 /// Replies with the value to which unsetting an option returns, or with null for a secret or an unknown name. For the
-/// directive `user`, it replies with the names of the files' users, separated by spaces.
+/// directive `user`, it replies with the names of the files' users, separated by spaces. `nopass` names those that need no password.
 pub fn option(call: &mut Call<'_, '_, '_>, name: &[u8]) -> Result<(), CommandError> {
-    if name == b"user" {
+    if name == b"user" || name == b"nopass" {
         let users = call.runner.server.held_settings().file_users.lock();
-        let names: Vec<&[u8]> =
-            users.iter().flat_map(|all| all.iter()).map(|user| user.name()).collect();
+        let all = users.iter().flat_map(|all| all.iter());
+        let asked = all.filter(|user| name == b"user" || crate::server::users::is_open(user));
+        let names: Vec<&[u8]> = asked.map(|user| user.name()).collect();
         call.reply().bulk(&names.join(&b' '));
         return Ok(());
     }
