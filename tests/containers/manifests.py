@@ -121,7 +121,7 @@ class StatefulSet:
     def create(self):
         self.scale_up(self.spec["replicas"])
         addresses = [f"{pod.names[1]}:6379" for pod in self.pods]
-        succeed(self.pods[0].run([LARDER, "cluster", "create", *addresses, "--replicas", "1", "--yes"]))
+        succeed(self.pods[0].run([LARDER, "cluster", "create", *addresses, "--yes"]))
         self.await_healthy()
 
     def scale_up(self, count):
@@ -370,7 +370,7 @@ def loopback(sandbox):
         start(node)
     until("all answer", lambda: holds_on_all(nodes, redis.Redis.ping))
     addresses = [f"{node.address}:6379" for node in nodes]
-    succeed(nodes[0].run([LARDER, "cluster", "create", *addresses, "--replicas", "1", "--yes"]))
+    succeed(nodes[0].run([LARDER, "cluster", "create", *addresses, "--replicas", "1", "--no-keepers", "--yes"]))
     until("the cluster is whole", lambda: is_whole(nodes))
     for _ in range(3):
         data.write(nodes)

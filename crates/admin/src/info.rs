@@ -235,6 +235,7 @@ impl Info {
         });
         node.traffic = self.traffic();
         node.is_resizing = self.text("cluster_resizing") == "1";
+        node.is_larder = !self.text("larder_version").is_empty();
         node.has_old_program = self.has_old_program();
         node.is_too_old =
             Release::parse(self.text("larder_version")).is_some_and(Release::is_too_old);

@@ -114,15 +114,18 @@ struct Create {
     /// The nodes, as HOST:PORT
     #[arg(required = true, value_name = "ADDRESS")]
     addresses: Vec<Address>,
-    /// Replicas per shard [default: 1 with six or more nodes, otherwise 0]
+    /// Replicas per shard [default: 2 with three nodes, otherwise 1; with Redis, Valkey or --no-keepers, 0 below six nodes]
     #[arg(long, value_name = "N")]
     replicas: Option<u16>,
     /// Create the cluster even if it would not survive the loss of a zone
     #[arg(long)]
     allow_risk: bool,
-    /// Lose no acknowledged write in a failover; shards then get replicas by default
+    /// Lose no acknowledged write in a failover
     #[arg(long)]
     no_loss: bool,
+    /// Let the primaries vote on failovers, so that nodes of Redis or Valkey can join later
+    #[arg(long, conflicts_with = "no_loss")]
+    no_keepers: bool,
     #[command(flatten)]
     sizes: Sizes,
     #[command(flatten)]
@@ -320,11 +323,12 @@ impl Create {
         self.conduct.run(access, seed, |session| {
             session.options.allows_small_replica = self.sizes.allow_small_replica;
             let replicas = self.replicas.map(usize::from);
-            let (allows_risk, no_loss) = (self.allow_risk, self.no_loss);
+            let (allows_risk, no_loss, no_keepers) =
+                (self.allow_risk, self.no_loss, self.no_keepers);
             operation::create(
                 session,
                 &self.addresses,
-                CreateOptions { replicas, allows_risk, no_loss },
+                CreateOptions { replicas, allows_risk, no_loss, no_keepers },
             )
         })
     }

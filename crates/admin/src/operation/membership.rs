@@ -28,6 +28,8 @@ pub struct CreateOptions {
     pub allows_risk: bool,
     /// Switches keepers and no-loss mode on.
     pub no_loss: bool,
+    /// Makes a cluster that Redis and Valkey can join, even if all its nodes are Larder.
+    pub no_keepers: bool,
 }
 
 /// What `add` makes of the new nodes.
@@ -48,7 +50,7 @@ pub struct AddOptions {
 pub fn create(
     session: &mut Session,
     addresses: &[Address],
-    CreateOptions { replicas, allows_risk, no_loss }: CreateOptions,
+    CreateOptions { replicas, allows_risk, no_loss, no_keepers }: CreateOptions,
 ) -> Result<Outcome, Failure> {
     let nodes = inspect(session, addresses)?;
     let ids: Vec<NodeId> = nodes.iter().map(|(node, _)| node.id).collect();
@@ -58,14 +60,19 @@ pub fn create(
     session.lock()?;
 
     let mut draft = Draft::new(session.layout().clone());
-    // With keepers, a single shard can fail over, so even three nodes are better used as copies.
-    let copies = no_loss.then_some(if ids.len() == 3 { 2 } else { 1 });
-    if no_loss {
-        keepers::require_fit(session, true)?;
+    let is_own_kind = !no_keepers && draft.layout.nodes.iter().all(|node| node.is_larder);
+    let has_keepers = no_loss || (is_own_kind && draft.layout.suits_keepers());
+    // With keepers, a single shard can fail over, so a few nodes are better used as copies.
+    let copies =
+        is_own_kind.then_some(if ids.len() <= 3 { ids.len().saturating_sub(1) } else { 1 });
+    // Repeating the command must not switch the mode off.
+    let no_loss = no_loss || draft.layout.is_no_loss;
+    if has_keepers {
+        keepers::require_fit(session, no_loss)?;
     }
     plan::create(&mut draft, replicas.or(copies))?;
-    if no_loss {
-        keepers::assume(&mut draft.layout, true, true);
+    if has_keepers {
+        keepers::assume(&mut draft.layout, true, no_loss);
     }
     if !steps::strangers(session.survey()).is_empty() {
         let at = draft.steps.iter().take_while(|step| matches!(step, Step::Assign { .. })).count();
@@ -82,8 +89,8 @@ pub fn create(
         Ok(task) => drop(plan.tasks.splice(0..0, task)),
         Err(failure) => plan.warnings.push(joining::without_secret(&failure)),
     }
-    if no_loss {
-        keepers::extend(&mut plan, session.layout(), true, true);
+    if has_keepers {
+        keepers::extend(&mut plan, session.layout(), true, no_loss);
     }
     steps::execute_and_settle(session, &plan)
 }

@@ -10,9 +10,10 @@ pub const YES_VARIABLES: [&str; 2] = ["REDISCLI_CLUSTER_YES", "VALKEYCLI_CLUSTER
 pub fn translate(words: &[OsString], says_yes: bool) -> Option<Vec<OsString>> {
     let at = words.windows(2).position(|pair| pair == ["--cluster", "create"])?;
     let mut rest = words.iter().take(at).chain(words.iter().skip(at + 2));
-    // redis-cli accepts any placement, and makes no replicas by default. A later --replicas overrides this one.
-    let mut line =
-        ["cluster", "create", "--allow-risk", "--replicas=0"].map(OsString::from).to_vec();
+    // redis-cli accepts any placement, knows no keepers, and makes no replicas by default. A later --replicas overrides this one.
+    let mut line = ["cluster", "create", "--allow-risk", "--no-keepers", "--replicas=0"]
+        .map(OsString::from)
+        .to_vec();
     line.extend(says_yes.then(|| "--yes".into()));
     while let Some(word) = rest.next() {
         match word.to_str().unwrap_or_default() {
@@ -42,7 +43,7 @@ mod tests {
         assert_eq!(
             translated("-h x -a -c --cluster create a:1 b:2 --cluster-replicas 1 --cluster-yes -c"),
             Some(
-                "cluster create --allow-risk --replicas=0 -a -c a:1 b:2 --replicas 1 --yes".into()
+                "cluster create --allow-risk --no-keepers --replicas=0 -a -c a:1 b:2 --replicas 1 --yes".into()
             )
         );
         assert_eq!(translated("--cluster check a:1"), None);

@@ -17,7 +17,7 @@ fn fill(cluster: &Operated, node: usize, tags: &[&str]) {
 #[ignore = "needs several servers"]
 fn a_full_cache_gives_up_a_shard_if_its_policy_can_make_room() {
     let cluster = Operated::start("ab", "maxmemory 10mb\nmaxmemory-policy volatile-lru");
-    cluster.expect("create @0 @1 --yes", 0, &[]);
+    cluster.expect("create @0 @1 --no-keepers --yes", 0, &[]);
     // Three of these tags belong to each half of the slots.
     for node in 0..2 {
         let tags = ["b", "c", "f", "a", "d", "e"];
@@ -27,7 +27,7 @@ fn a_full_cache_gives_up_a_shard_if_its_policy_can_make_room() {
     cluster.expect("status @0", 1, &["@0 has reached maxmemory and refuses writes"]);
     cluster.expect("remove @0 @1 --yes", 1, &["@0 is too full", "at least", UNCHANGED]);
 
-    cluster.expect("config set @0 maxmemory-policy allkeys-lru --yes", 0, &[]);
+    cluster.expect("config set @0 maxmemory-policy allkeys-lru --yes --allow-eviction", 0, &[]);
     assert!(!cluster.expect("status @0", 1, &[]).contains("refuses writes"));
     cluster.expect("remove @0 @1 --yes", 0, &["Node @0 will evict about"]);
     assert!(cluster[0].ask("CLUSTER NODES").contains("0-16383"));

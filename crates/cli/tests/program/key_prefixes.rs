@@ -123,7 +123,7 @@ fn sample_a_cluster_node(setup: Setup) {
 #[ignore = "needs several servers"]
 fn a_cluster_counts_each_shard_once_and_names_a_missing_one() {
     let mut cluster = Operated::start("ab", "cluster-node-timeout 60000");
-    cluster.expect("create @0 @1 --yes --allow-risk", 0, &[]);
+    cluster.expect("create @0 @1 --no-keepers --yes --allow-risk", 0, &[]);
     for node in &cluster.nodes {
         // Each node stores its own keys, and redirects the others.
         let replies = node.connect().pipeline_any((0..200).map(|it| format!("SET item:{it} v")));

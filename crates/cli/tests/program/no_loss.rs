@@ -265,7 +265,7 @@ fn a_rolling_restart_of_larder_up_keeps_the_data_and_the_mode() {
 #[test]
 #[ignore = "needs several servers"]
 fn unfit_nodes_and_damaged_files_are_refused() {
-    let mut trial = Trial::create("abc", "", 3, "--replicas 2");
+    let mut trial = Trial::create("abc", "", 3, "--replicas 2 --no-keepers");
     let cluster = &mut trial.cluster;
     assert_eq!(cluster[1].ask("CONFIG SET replica-read-only no"), "OK");
     cluster.expect("no-loss @0 on --yes", 1, &["Node @1 has `replica-read-only no`", "config set"]);
@@ -294,6 +294,7 @@ fn a_valkey_member_prevents_the_switch() {
         &["Node @2 is Redis, Valkey or an older Larder"],
     );
     cluster.expect("create @0 @1 @2 --yes", 0, &[]);
+    assert!(!cluster.expect("status @0", 1, &["3 shards"]).contains("has no keepers"));
     let said = cluster[0].ask_error("CLUSTER KEEPERS ON");
     assert!(said.contains(&cluster[2].id()) && said.contains("Upgrade it"), "{said}");
 }

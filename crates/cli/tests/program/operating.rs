@@ -15,10 +15,18 @@ use crate::harness::{PROGRAM, run};
 #[ignore = "needs several servers"]
 fn status_names_the_risk_of_a_failover_and_rebalance_cures_it() {
     let mut cluster = Operated::start("abcabc", "cluster-balance no");
-    cluster.expect("create @0 @1 @2 @3 @4 @5 --dry-run", 0, &["Make", "nothing was changed"]);
+    cluster.expect(
+        "create @0 @1 @2 @3 @4 @5 --no-keepers --dry-run",
+        0,
+        &["Make", "nothing was changed"],
+    );
     cluster.expect("status @0", 2, &["No cluster has been created"]);
-    cluster.expect("create @0 @1 @2 @3 @4 @5 --yes", 0, &["healthy: 6 nodes, 3 shards, 3 zones"]);
-    cluster.expect("create @5 @4 @3 @2 @1 @0 --yes", 0, &["Nothing to do"]);
+    cluster.expect(
+        "create @0 @1 @2 @3 @4 @5 --no-keepers --yes",
+        0,
+        &["healthy: 6 nodes, 3 shards, 3 zones"],
+    );
+    cluster.expect("create @5 @4 @3 @2 @1 @0 --no-keepers --yes", 0, &["Nothing to do"]);
 
     let failover = format!("failover @0 --from @{} --yes", cluster.primaries()[0]);
     cluster.expect(&failover, 0, &["Warning: Afterwards", "Done"]);
@@ -40,9 +48,21 @@ fn status_names_the_risk_of_a_failover_and_rebalance_cures_it() {
 
 #[test]
 #[ignore = "needs several servers"]
+fn three_nodes_become_one_shard_with_keepers_and_status_says_if_those_are_off() {
+    let cluster = Operated::start("abc", "");
+    let create = "create @0 @1 @2 --yes";
+    cluster.expect(create, 0, &["healthy: 3 nodes, 1 shard, 3 zones, 3 keepers"]);
+    cluster.expect(create, 0, &["Nothing to do"]);
+    assert!(!cluster.expect("status @0", 0, &[]).contains("no keepers"));
+    cluster.expect("keepers @0 off --yes", 0, &[]);
+    cluster.expect("status @0", 1, &["The cluster has no keepers", "larder cluster keepers"]);
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn fix_completes_open_moves_without_losing_a_write() {
     let cluster = Operated::start("abc", "");
-    cluster.expect("create @0 @1 @2 --yes", 0, &[]);
+    cluster.expect("create @0 @1 @2 --no-keepers --yes", 0, &[]);
     let ends = Arc::new(AtomicBool::new(false));
     let load = check_all_the_time(cluster[0].port, 4, Arc::clone(&ends));
     let mut client = ClusterClient::to(cluster[0].port);
@@ -88,7 +108,7 @@ fn fix_completes_open_moves_without_losing_a_write() {
 #[ignore = "needs several servers"]
 fn fix_gives_up_a_dead_shard_only_when_told() {
     let mut cluster = Operated::start("abc", "");
-    cluster.expect("create @0 @1 @2 --yes", 0, &[]);
+    cluster.expect("create @0 @1 @2 --no-keepers --yes", 0, &[]);
     cluster.nodes[2].kill().unwrap();
     cluster.expect("fix @0 --yes", 1, &["Node @2 is unreachable", "is down", "--accept-loss"]);
     cluster.expect(
@@ -102,7 +122,7 @@ fn fix_gives_up_a_dead_shard_only_when_told() {
 #[ignore = "needs several servers"]
 fn rebalance_separates_heavy_slots() {
     let cluster = Operated::start("abc", "");
-    cluster.expect("create @0 @1 @2 --yes", 0, &[]);
+    cluster.expect("create @0 @1 @2 --no-keepers --yes", 0, &[]);
     let keys: Vec<String> =
         (0..).map(|n| format!("big:{n}")).filter(|key| cluster.owner(key) == 0).take(6).collect();
     for key in &keys {

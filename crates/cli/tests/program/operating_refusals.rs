@@ -17,8 +17,12 @@ fn unfit_nodes_are_refused() {
     cluster.add(PROGRAM, "cluster-enabled no");
     let nobody = format!("127.0.0.1:{}", free_port());
     cluster.expect(&format!("create @0 {nobody} --yes"), 1, &["connection refused", UNCHANGED]);
-    cluster.expect("create @0 @4 --yes", 1, &["@4 is not in cluster mode", "--cluster-enabled"]);
-    cluster.expect("create @0 @0 --yes", 1, &["named twice"]);
+    cluster.expect(
+        "create @0 @4 --no-keepers --yes",
+        1,
+        &["@4 is not in cluster mode", "--cluster-enabled"],
+    );
+    cluster.expect("create @0 @0 --no-keepers --yes", 1, &["named twice"]);
     cluster.expect("create @0 --replicas 1 --yes", 1, &["needs 2 nodes"]);
     cluster.expect("create @0", 1, &["not confirmed", "--yes", UNCHANGED]);
     cluster.expect("add @0 @1 --yes", 1, &["larder cluster create"]);
@@ -51,7 +55,7 @@ fn unfit_nodes_are_refused() {
 #[ignore = "needs several servers"]
 fn two_zones_are_too_few() {
     let cluster = Operated::start("ababab", "");
-    let create = "create @0 @1 @2 @3 @4 @5 --replicas 1 --dry-run";
+    let create = "create @0 @1 @2 @3 @4 @5 --replicas 1 --no-keepers --dry-run";
     cluster.expect(create, 1, &["too few zones", "2 of the 3 primaries", "--allow-risk"]);
     cluster.expect(&format!("{create} --allow-risk"), 0, &["Warning: Afterwards"]);
 }
@@ -60,7 +64,7 @@ fn two_zones_are_too_few() {
 #[ignore = "needs several servers"]
 fn a_second_command_is_refused_while_the_first_runs() {
     let cluster = Operated::start("ab", "");
-    cluster.expect("create @0 @1 --yes", 0, &[]);
+    cluster.expect("create @0 @1 --no-keepers --yes", 0, &[]);
     let mut first = cluster.command("config set @0 timeout 1000");
     let mut first = first.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(first.stdout.take().unwrap()).lines();

@@ -94,7 +94,7 @@ fn a_hanging_disk_holds_up_only_the_clients_of_cold_keys_on_every_port() {
     let mut cluster = Operated::start("", "");
     cluster.add(PROGRAM, &format!("workers 1\n{ALL_COLD}\nstorage-spill-all no"));
     cluster.add(PROGRAM, &format!("workers 1\nforward-port {forwarding}\nforward-timeout 60000"));
-    cluster.expect("create @0 @1 --yes", 0, &[]);
+    cluster.expect("create @0 @1 --no-keepers --yes", 0, &[]);
     let tag = ["{a}", "{b}"].into_iter().find(|tag| cluster.owner(tag) == 0).unwrap();
     let owner = &cluster.nodes[0];
     fill(owner.port, tag, 0..5);

@@ -28,7 +28,7 @@ fn tool(nodes: &Operated, line: &str) -> (Option<i32>, String) {
 #[ignore = "needs several servers"]
 fn a_shard_is_merged_into_a_node_whose_disk_has_room() {
     let cluster = Operated::start("ab", SMALL);
-    cluster.expect("create @0 @1 --yes", 0, &[]);
+    cluster.expect("create @0 @1 --no-keepers --yes", 0, &[]);
     let tags = ["{a}", "{b}"].map(|tag| (tag, cluster.nodes[cluster.owner(tag)].port));
     tags.iter().for_each(|(tag, port)| fill(*port, tag, 0..2000));
     let status = cluster.expect("status @0", 1, &[", disk ", " of 32.0 MiB"]);

@@ -100,6 +100,8 @@ pub struct Node {
     pub is_member: bool,
     /// It is a replica whose link to its primary has never been up.
     pub has_never_synced: bool,
+    /// It has been inspected, and is neither Redis nor Valkey.
+    pub is_larder: bool,
     /// Its program has been replaced on disk, or is of an earlier release than the one that asks.
     pub has_old_program: bool,
     /// Its release is outside the window of rolling upgrades.
@@ -225,6 +227,12 @@ impl Layout {
         self.nodes.iter().any(|node| node.is_keeper)
     }
 
+    /// Whether there are enough nodes for keepers, and all are known to be Larder.
+    #[must_use]
+    pub fn suits_keepers(&self) -> bool {
+        self.nodes.len() >= crate::roster::KEEPERS_MIN && self.nodes.iter().all(|it| it.is_larder)
+    }
+
     /// Chooses the keepers as the cluster would. With too few nodes, nothing changes.
     pub fn place_keepers(&mut self) {
         let working = self.nodes.iter().filter(|node| !node.health.is_down());
@@ -300,6 +308,7 @@ impl Node {
             databases: None,
             traffic: Traffic::default(),
             is_resizing: false,
+            is_larder: false,
             has_old_program: false,
             is_too_old: false,
             certificate_days: None,

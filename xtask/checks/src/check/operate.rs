@@ -71,7 +71,7 @@ pub fn run(args: &Args) -> Result<()> {
 fn round(tool: &mut Tool<'_>) -> Result<()> {
     let folder = Folder::new("operate");
     let (mut nodes, ports) = start_nodes(&folder, tool.programs, 10, OLD_PASSWORD)?;
-    tool.run(&format!("create {} --replicas 1", addresses(&ports, 0..6)))?;
+    tool.run(&format!("create {} --replicas 1 --no-keepers", addresses(&ports, 0..6)))?;
     tool.require_healthy(&addresses(&ports, 0..1), "6 nodes, 3 shards")?;
     let mut router = Router::new(ports[0], OLD_PASSWORD)?;
     clients::fill(&mut router, tool.args.keys)?;

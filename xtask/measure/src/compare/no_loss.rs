@@ -84,6 +84,7 @@ fn shard(subject: &str, options: &[&str]) -> Result<Vec<Server>> {
         (0..3).map(|_| servers::start(subject, &own)).collect::<Result<_>>()?;
     let mut create = Command::new(subject);
     create.args(["cluster", "create", "--replicas", "2", "--yes"]).args(options);
+    create.args(options.is_empty().then_some("--no-keepers"));
     let output =
         create.args(nodes.iter().map(|node| format!("127.0.0.1:{}", node.port))).output()?;
     ensure!(output.status.success(), "{output:?}");

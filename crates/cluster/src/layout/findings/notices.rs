@@ -121,13 +121,29 @@ pub(super) const KINDS: &[Kind] = &[
         find: Find::Many(Layout::long_work),
     },
     Kind {
+        name: "no_keepers",
+        verdict: Verdict::Healthy,
+        meaning: "All nodes are Larder, but the cluster has no keepers, so it fails over only as Redis does.",
+        cure: "Run `larder cluster keepers on`, unless you will add nodes of Redis or Valkey.",
+        find: Find::Once(|layout| {
+            let owner = layout.owners().next().filter(|_| !layout.is_standalone)?;
+            (layout.suits_keepers() && !layout.has_keepers()).then(|| {
+                format!(
+                    "The cluster has no keepers, so a failover needs a majority of the primaries. Run `larder cluster keepers {} on`, \
+                     unless you will add nodes of Redis or Valkey.",
+                    owner.address
+                )
+            })
+        }),
+    },
+    Kind {
         name: "open_bus",
         verdict: Verdict::Healthy,
         meaning: "Any host that reaches a node's bus port can join the cluster.",
-        cure: "Set `cluster-require-secret yes`, or use TLS on the bus.",
+        cure: "Give all nodes the same `cluster-secret` without `cluster-require-secret no`, or use TLS on the bus.",
         find: Find::SharedField("open_cluster_bus", |nodes, _| {
             format!(
-                "Any host can join through the cluster bus of {nodes}. Set cluster-require-secret yes, or use TLS."
+                "Any host can join through the cluster bus of {nodes}. Give all nodes the same cluster-secret without cluster-require-secret no, or use TLS."
             )
         }),
     },

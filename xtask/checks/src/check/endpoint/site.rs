@@ -54,7 +54,10 @@ impl Site {
             .stdout(Stdio::null());
         let proxy = Server::launch(command, port)?;
         let site = Site { proxy, nodes, spares, program: program.to_owned(), folder };
-        site.operate(&["create", "--replicas", "1", "--allow-risk"], 0..FIRST_NODES)?;
+        site.operate(
+            &["create", "--replicas", "1", "--no-keepers", "--allow-risk"],
+            0..FIRST_NODES,
+        )?;
         site.settle()?;
         Ok(site)
     }

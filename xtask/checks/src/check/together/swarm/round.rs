@@ -129,16 +129,17 @@ impl Round {
         if world.is_cluster(HOME) {
             let (nodes, replicas) = if features.has(ONE_SHARD) { (3, 2) } else { (6, 1) };
             let nodes = addresses(&world.add_nodes(HOME, nodes)?, " ");
-            let mode = if features.has(NO_LOSS) { " --no-loss" } else { "" };
+            let mode = match (features.has(NO_LOSS), features.has(KEEPERS)) {
+                (true, _) => " --no-loss",
+                (false, true) => "",
+                (false, false) => " --no-keepers",
+            };
             world.tool(&format!(
                 "cluster create {nodes} --replicas {replicas} --allow-risk{mode}"
             ))?;
             world.stage.state().is_no_loss = features.has(NO_LOSS);
             if features.has(UNSHARDED) {
                 world.tool(&format!("cluster database unshard {} 0", world.address(HOME)))?;
-            }
-            if features.has(KEEPERS) {
-                world.tool(&format!("cluster keepers {} on", world.address(HOME)))?;
             }
         } else {
             let primary = world.add_nodes(HOME, 2)?[0];
