@@ -19,8 +19,6 @@ x-node: &node
     - larder-nodes
     - --cluster-secret
     - ${LARDER_CLUSTER_SECRET:?set it to a long random text}
-    - --cluster-require-secret
-    - "yes"
     - --acl-filter-listings
     - "yes"
     - --requirepass
@@ -46,8 +44,6 @@ x-node: &node
     - "jobs prefix=bull: keep"
     - --key-groups
     - "sessions prefix=session: prefix=:1:django.contrib.sessions keep"
-    - --cache-tags
-    - "yes"
     - --port
     - "7000"
     - --forward-port

@@ -1,7 +1,7 @@
 # A Larder cluster of three shards with one replica each, spread over three zones. For a new cluster, prefer the chart in helm/.
 # It needs the image, and a Secret named larder with the keys password and cluster-secret. Once the pods run, form the cluster:
 #
-#     kubectl exec larder-0 -- larder cluster create larder-{0..5}.larder-nodes:6379 --replicas 1 --yes
+#     kubectl exec larder-0 -- larder cluster create larder-{0..5}.larder-nodes:6379 --yes
 
 # Clients connect here first, and are then redirected to the pods.
 apiVersion: v1
@@ -86,7 +86,11 @@ spec:
             - "3000"
             - --cluster-seeds
             - larder-nodes
-            - --cluster-require-secret
+            - --cluster-databases
+            - "16"
+            - --cluster-require-full-coverage
+            - "no"
+            - --acl-filter-listings
             - "yes"
             - --cluster-secret
             - $(CLUSTER_SECRET)
@@ -103,13 +107,19 @@ spec:
             - $(LARDER_PASSWORD)
             - --appendonly
             - "yes"
+            - --aof-rely-on-replicas
+            - "yes"
             - --save
             - ""
             # The rest is for snapshots (15% of maxmemory plus 30 MB), client buffers and the program.
             - --maxmemory
             - 70%
             - --maxmemory-policy
-            - allkeys-adaptive
+            - volatile-adaptive
+            - --key-groups
+            - "jobs prefix=bull: keep"
+            - --key-groups
+            - "sessions prefix=session: prefix=:1:django.contrib.sessions keep"
             - --http-port
             - "8080"
           env:

@@ -11,9 +11,12 @@ replicas: 2
 # Acknowledges a write only when every in-sync replica has it.
 noLoss: false
 # Rebuilds a shard without its keys if all its pods return with empty volumes. It needs three pods, and a majority with their volumes.
+# It also lets a change switch off `noLoss` or the AOF.
 acceptLoss: false
 # Lets a change evict keys that `noeviction`, a `volatile-` policy or a kept group protects now. Set it for one upgrade only.
 allowEviction: false
+# Lets a change remove a user's password, or switch off an option that keeps strangers out. Set it for one upgrade only.
+allowOpenAccess: false
 # Lets the cluster grow beyond one shard although recent requests would then get CROSSSLOT. Set it for one upgrade only.
 allowCrossslot: false
 # Lets a shard get a replica that is too small for its primary, as when one upgrade adds pods and lowers their memory. Set it for one upgrade only.
@@ -24,9 +27,9 @@ auth:
   enabled: true
   # A Secret with the default user's `password`, and optionally a `previous` one. Empty: the chart generates one.
   existingSecret: ""
-  # With @admin, an application could read the nodes' own password.
-  # For Spring Session, add +config|get|notify-keyspace-events once all nodes run 0.7.
-  rules: "on ~* &* +@all -@admin +role +client|list"
+  # With @admin, an application could read the nodes' own password, and with MIGRATE it could send keys to any address.
+  # Spring Session needs the last rule.
+  rules: "on ~* &* +@all -@admin -migrate +role +client|list +config|get|notify-keyspace-events"
 
 # Further users, each with a Secret like the one above:
 #   shop: {rules: "on ~shop:* +@all -@dangerous +info +role max-rate=5000", existingSecret: shop-login}

@@ -80,7 +80,7 @@ def images(release: Path, version: str, architectures: set[str], source: str | N
 
 def readme_cluster(release: Path, folder: Path) -> None:
     output("tar", "-xf", one(release, f"larder-*-{platform.machine()}-linux.tar.gz"), "--strip-components=1", cwd=folder)
-    output("./larder", "up", "--shards", 1, "--detach", cwd=folder)
+    output("./larder", "up", "--detach", cwd=folder)
     try:
         assert output("./larder", "cli", "set", "greeting", "hello", cwd=folder) == "OK\n"
         assert "3 nodes, 1 shard" in output("./larder", "cluster", "status", cwd=folder)

@@ -14,7 +14,6 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import packaged
 from pages import (
     PAGES,
     PLAYED_BY_CHECK_MIGRATING,
@@ -71,7 +70,7 @@ def main() -> None:
         sys.exit(f"{unknown} are not among the pages: {', '.join(found)}")
     every = [block for page in found.values() for block in page]
     faults = [f"{block.place}: {fault}" for block in every for fault in wrong_marks(block)]
-    faults += [*broken_links(), *unlisted_pages(), *packaged.differences()]
+    faults += [*broken_links(), *unlisted_pages()]
     if long and not wanted:
         wanted = [page for page in found if any("long" in block.marks for block in found[page])]
     pages = [page for page in wanted or found if any(block.is_played(long) for block in found[page])]

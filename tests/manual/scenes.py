@@ -25,11 +25,7 @@ def server(stage: Stage) -> None:
 
 def up(stage: Stage) -> None:
     stage.run('mkdir -p target/release; ln -s "$(command -v larder)" target/release')
-    stage.serve("larder up --shards 1")
-
-
-def up_with_one_shard(stage: Stage) -> None:
-    stage.serve("larder up --shards 1")
+    stage.serve("larder up")
 
 
 def hosts(stage: Stage) -> None:

@@ -54,13 +54,6 @@ pub struct State {
     /// The operator has said that no backups are scheduled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_no_backups: bool,
-    /// The applications' user may read `notify-keyspace-events`. Profiles from before 0.7 lack that rule, because their nodes may
-    /// still run a release that refuses it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub reads_keyspace_events: bool,
-    /// The applications' user may not run MIGRATE, which sends keys to any address. Earlier profiles keep that right.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub denies_migrate: bool,
     /// The SHA-256 of each file as `init` last generated it. A file that differs was edited.
     pub generated: BTreeMap<String, String>,
 }

@@ -9,6 +9,7 @@ mod contents;
 mod extra_ports;
 mod folder;
 mod layout;
+mod memory;
 mod network;
 mod options;
 mod process;
@@ -25,7 +26,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use larder_base::DatabaseSet;
-use larder_cluster::roster::Mode;
+use larder_cluster::roster::{KEEPERS_MIN, Mode};
 use larder_server::config::TlsAuthClients;
 use larder_server::system::supervisor::Supervisor;
 
@@ -107,12 +108,15 @@ fn prepare(wanted: &Arguments, options: &mut Options) -> Result<Layout, String> 
             Some(stored) => stored.require_no_loss()?,
             None => layout.plan_keepers(Mode::NoLoss)?,
         }
-    } else if stored.is_none() && layout.needs_keepers() {
+    } else if stored.is_none() && layout.nodes.len() >= KEEPERS_MIN {
         layout.plan_keepers(Mode::Keepers)?;
     }
     let note = if stored.is_some() { ", with the data that is there" } else { "" };
     match stored {
-        Some(stored) => stored.update_addresses(options)?,
+        Some(stored) => {
+            stored.update_addresses(options)?;
+            options.of_folder.record(&options.folder)?.iter().for_each(|notice| say(notice));
+        }
         None => folder::create(&layout, options)?,
     }
     let zones: BTreeSet<&str> = layout.nodes.iter().map(|node| node.zone.as_str()).collect();
@@ -152,6 +156,7 @@ fn serve(
     watch::until_ready(nodes, options, ended)?;
     if !ended.load(Ordering::Acquire) {
         watch::show(nodes, options);
+        say(&memory::describe(nodes.iter()));
         let extra = describe_ports(layout, options);
         let place = if wanted.detach { "" } else { " in another terminal" };
         say(&format!(
@@ -163,7 +168,7 @@ fn serve(
         ));
         publish(claim, nodes, options)?;
         supervisor.ready();
-        watch::supervise(nodes, options, !wanted.no_restart, ended);
+        watch::supervise(nodes, options, !wanted.no_restart, ended)?;
     }
     supervisor.stopping();
     say("Stopping all nodes");
@@ -176,7 +181,7 @@ fn describe_ports(layout: &Layout, options: &Options) -> String {
     if layout.shards > 1 && (config.forward_port != 0 || config.forward_tls_port != 0) {
         let fate = if config.forward_split_transactions { "are not atomic" } else { "are refused" };
         let cure = match layout.unsharded {
-            DatabaseSet::EMPTY => "Many programs need one shard, such as job queues, locks and cache tags: add --unsharded-databases 0 or --shards 1, in a new folder.".to_owned(),
+            DatabaseSet::EMPTY => "Many programs need one shard, such as job queues, locks and cache tags: in a new folder, leave out --shards, or add --unsharded-databases 0.".to_owned(),
             list => format!("These databases are unsharded, and behave as on a single server: {list}."),
         };
         text += &format!(

@@ -88,7 +88,9 @@ impl Drop for Cluster {
 /// Starts three primaries with a replica each, and returns once they serve.
 fn start_cluster(folder: &Path) -> Result<Cluster, Box<dyn Error>> {
     let mut command = Command::new("larder");
-    command.args(["up", "--port", CLUSTER_PORT, "--dir"]).arg(folder.join("cluster"));
+    command
+        .args(["up", "--shards", "3", "--port", CLUSTER_PORT, "--dir"])
+        .arg(folder.join("cluster"));
     let mut child = command.stdout(Stdio::piped()).spawn().map_err(|error| {
         format!(
             "cannot run `larder up` ({error}): install larder, or name a server: redis://host:port"

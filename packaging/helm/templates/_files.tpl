@@ -56,7 +56,7 @@ maxmemory-policy volatile-adaptive
 key-groups jobs prefix=bull: keep
 key-groups sessions prefix=session: prefix=:1:django.contrib.sessions keep
 {{- end }}
-{{- if not (include "larder.hasOldImage" .) }}
+{{- if regexMatch `^v?0\.[4-7]($|[^0-9])` (toString .Values.image.tag) }}
 cache-tags yes
 {{- end }}
 {{- if not (regexMatch `^v?0\.[1-4]($|[^0-9])` (toString .Values.image.tag)) }}
@@ -78,8 +78,13 @@ storage-provider flash /tier
 
 {{/* The users whose Secrets have `password` and `previous`. */}}
 {{- define "larder.users" -}}
-{{- $default := dict "rules" .Values.auth.rules "existingSecret" (include "larder.authSecret" .) -}}
-{{- if not (include "larder.hasPassword" .) }}{{ $default = dict "rules" (print .Values.auth.rules " nopass") }}{{ end -}}
+{{- $rules := .Values.auth.rules -}}
+{{- /* Nodes before 0.7 refuse this rule, and `apply` stores the users before it restarts any node. */ -}}
+{{- $images := list (print ":" .Values.image.tag) -}}
+{{- range dig "spec" "template" "spec" "containers" list (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "larder.name" .)) }}{{ $images = append $images .image }}{{ end -}}
+{{- if regexMatch `:v?0\.[1-6]($|[^0-9])` (join " " $images) }}{{ $rules = replace " +config|get|notify-keyspace-events" "" $rules }}{{ end -}}
+{{- $default := dict "rules" $rules "existingSecret" (include "larder.authSecret" .) -}}
+{{- if not (include "larder.hasPassword" .) }}{{ $default = dict "rules" (print $rules " nopass") }}{{ end -}}
 {{ merge (dict "default" $default) .Values.users | toYaml }}
 {{- end }}
 
@@ -97,6 +102,9 @@ unshardedDatabases: {{ toJson .Values.unshardedDatabases }}
 {{- if not (include "larder.hasOldImage" .) }}
 {{- if .Values.allowEviction }}
 allowEviction: true
+{{- end }}
+{{- if .Values.allowOpenAccess }}
+allowOpenAccess: true
 {{- end }}
 {{- if .Values.allowCrossslot }}
 allowCrossslot: true

@@ -84,8 +84,6 @@ impl Arguments {
             plain_clients: self.plain_clients,
             bind_own_address: self.bind_own_address,
             issuing_ca: self.certificates.is_none().then_some(1),
-            reads_keyspace_events: true,
-            denies_migrate: true,
             ..State::default()
         });
         for (flag, is_given, was_given) in [

@@ -11,8 +11,8 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use super::changes::{Changes, PUBLIC, sha256};
 use super::haproxy;
 use crate::profile::{DECLARATION_FILE, Machine, State};
+use crate::recommended::CONFIG;
 
-const CONFIG: &str = include_str!("../../../../packaging/recommended/larder.conf");
 const USERS: &str = include_str!("../../../../packaging/recommended/users.acl");
 const SYSTEM_USERS: &str = include_str!("../../../../packaging/recommended/system-users.acl");
 const ALERTS: &str = include_str!("../../../../packaging/monitoring/alerts.yml");
@@ -58,12 +58,6 @@ pub fn logins(changes: &mut Changes, secrets: &Secrets) -> Result<(), String> {
     };
     let mut acl = String::new();
     for (user, rules) in users() {
-        let is_kept = |rule: &&str| match *rule {
-            "+config|get|notify-keyspace-events" => state.reads_keyspace_events,
-            "-migrate" => state.denies_migrate,
-            _ => true,
-        };
-        let rules = rules.split(' ').filter(is_kept).collect::<Vec<_>>().join(" ");
         acl += &format!("user {user} #{} {rules}\n", sha256(password(user)?.as_bytes()));
     }
     let own = format!(

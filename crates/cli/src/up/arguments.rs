@@ -17,10 +17,10 @@ pub const DEFAULT_FOLDER: &str = "larder-cluster";
     to node,\nand each node gets a socket, a pid file and a cluster configuration file of its own."
 )]
 pub struct Arguments {
-    /// The number of shards [default: 3]
+    /// The number of shards [default: 1]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=1000))]
     pub shards: Option<u16>,
-    /// The replicas of each shard [default: 1, or 2 with --shards 1]
+    /// The replicas of each shard [default: 2 with one shard, otherwise 1]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(0..=10))]
     pub replicas: Option<u16>,
     /// The zones that the nodes are spread over [default: 3]
@@ -60,7 +60,7 @@ pub struct Arguments {
 impl Arguments {
     /// The shape of a cluster in a new folder. A single shard gets the three nodes of the recommended set-up.
     pub(super) fn new_shape(&self) -> Shape {
-        let shards = self.shards.unwrap_or(3);
+        let shards = self.shards.unwrap_or(1);
         Shape::new(shards, self.replicas.unwrap_or(if shards == 1 { 2 } else { 1 }))
     }
 

@@ -15,7 +15,7 @@ use larder_server::cluster::conf_file::ConfFile;
 use larder_server::server::held_settings::start::FirstSettings;
 
 use super::arguments::Arguments;
-use super::contents::{node_ports, record_defaults};
+use super::contents::node_ports;
 use super::layout::{self, Layout, Shape};
 use super::network::Ports;
 use super::options::{FIRST_PORT, Options};
@@ -132,7 +132,7 @@ pub fn create(layout: &Layout, options: &Options) -> Result<(), String> {
     if let Some(path) = paths.find(|path| path.exists()) {
         return Err(format!("cluster-config-file {} belongs to another cluster", path.display()));
     }
-    record_defaults(&options.folder)?;
+    options.of_folder.record(&options.folder)?;
     // Every node gets the secret now, so that one which is down during the first change of the settings can catch up.
     let secret = larder_admin::operation::new_secret().map_err(|failure| failure.problem)?;
     let settings = FirstSettings::new(&secret, layout.unsharded);

@@ -112,11 +112,6 @@ impl Layout {
         Ok(Layout { nodes, shards: usize::from(shards), unsharded, roster: None, rng })
     }
 
-    /// Whether only keepers let this cluster fail over: of one or two primaries, the survivors are no majority.
-    pub fn needs_keepers(&self) -> bool {
-        self.shards < 3 && self.nodes.len() >= KEEPERS_MIN
-    }
-
     /// Lets a new cluster begin with keepers.
     pub fn plan_keepers(&mut self, mode: Mode) -> Result<(), String> {
         let candidates = self.nodes.iter().map(|node| Candidate {

@@ -1,10 +1,10 @@
-//! The configuration of each node, in three layers: defaults of `larder up`, the user's file and options, and the values that
+//! The configuration of each node, in four layers: defaults of `larder up`, those of the folder, the user's file and options, and the values that
 //! must differ from node to node. Everything is checked here, before a node starts.
 
 use std::path::{Component, Path, PathBuf};
 
 use larder_server::cluster::settings::no_loss_conflict;
-use larder_server::config::{Config, LoadError, RawConfig, meant};
+use larder_server::config::{Config, LoadError, RawConfig, meant, options};
 use larder_server::control::table::catalog;
 use larder_server::node::certificates;
 use larder_server::server::renames;
@@ -12,12 +12,16 @@ use larder_server::server::{acl_file, users};
 use larder_server::system::arguments;
 
 use super::arguments::{Arguments, declared};
-use super::contents;
+use super::contents::Defaults;
 use super::extra_ports::EXTRA_PORTS;
 use super::network::{Network, Ports};
 use crate::tls_init;
 
 pub const FIRST_PORT: u16 = 7000;
+
+/// The lowest layer. Many nodes share this machine, so each has one worker. Only folders whose file has no node timeout get this one.
+const BASE: &str =
+    "cluster-enabled yes\nworkers 1\noffload-long-requests yes\ncluster-node-timeout 1000";
 
 /// Names of options with their values.
 type Settings = Vec<(&'static str, String)>;
@@ -35,6 +39,8 @@ pub struct Options {
     pub makes_certificates: bool,
     /// The zone of all nodes, if the user has set one.
     pub zone: Option<String>,
+    /// The options that the folder has recorded, or is to record.
+    pub of_folder: Defaults,
     defaults: Settings,
     given: Vec<String>,
 }
@@ -43,18 +49,11 @@ impl Options {
     /// Checks the options. Nothing is written.
     pub fn new(wanted: &Arguments) -> Result<Options, String> {
         let folder = absolute(&wanted.folder)?;
-        let mut defaults: Settings = vec![
-            ("port", FIRST_PORT.to_string()),
-            ("cluster-enabled", "yes".to_owned()),
-            ("cache-tags", "yes".to_owned()),
-            // Many nodes share this machine, and a failover should be quick enough to watch.
-            ("workers", "1".to_owned()),
-            ("offload-long-requests", "yes".to_owned()),
-            ("cluster-node-timeout", "1000".to_owned()),
-        ];
-        defaults.extend(contents::defaults(&folder)?);
+        let mut defaults = Settings::new();
+        let nodes = u64::from(wanted.new_shape().nodes()) * u64::from(wanted.regions.unwrap_or(1));
+        let of_folder = Defaults::of(&folder, nodes)?;
         let mut given = wanted.options.clone();
-        let (raw, config) = parse(&defaults, &given)?;
+        let (raw, config) = parse(&of_folder, &defaults, &given)?;
         // If that fails, the nodes warn that `ps` shows the passwords.
         let _ = arguments::blot_out(&raw.secret_arguments());
         refuse_conflicts(wanted, &config)?;
@@ -78,7 +77,12 @@ impl Options {
         }
         let first_node = folder.join(first_port.to_string());
         given.extend(words(&input_files(&config, &first_node, &folder)?));
-        let (raw, config) = parse(&defaults, &given)?;
+        // The recommended `save ""` needs the AOF. Without one, only snapshots keep the data for the next start.
+        if !config.appendonly && config.save.is_empty() {
+            defaults
+                .extend(options::find("save").map(|(_, row, _)| (row.name, row.default.into())));
+        }
+        let (raw, config) = parse(&of_folder, &defaults, &given)?;
 
         let network = Network::new(&config, plain, tls)?;
         defaults.extend(network.defaults(&config));
@@ -94,6 +98,7 @@ impl Options {
             needs_login,
             makes_certificates,
             zone,
+            of_folder,
             defaults,
             given,
         })
@@ -124,15 +129,14 @@ impl Options {
 
     /// The options of the node with this index.
     pub fn node_config(&self, index: u16, zone: &str) -> Result<Config, String> {
-        let mut config = parse(&self.defaults, &self.arguments(index, zone)?)?.1;
+        let mut config = parse(&self.of_folder, &self.defaults, &self.arguments(index, zone)?)?.1;
         config.dir = self.node_folder(self.network.ports(index)?).display().to_string();
         Ok(config)
     }
 
     /// The whole configuration of the node with this index, as a file. `ps` would show arguments to everybody.
     pub fn file_text(&self, index: u16, zone: &str) -> Result<String, String> {
-        let arguments = [words(&self.defaults), self.arguments(index, zone)?].concat();
-        let raw = RawConfig::from_arguments(&arguments).map_err(|error| describe(&error))?;
+        let raw = read(&self.of_folder, &self.defaults, &self.arguments(index, zone)?)?;
         Ok(format!("# Written by larder up for this run only.\n{}", raw.text()))
     }
 
@@ -182,11 +186,21 @@ fn words(settings: &Settings) -> Vec<String> {
     settings.iter().flat_map(|(name, value)| [format!("--{name}"), value.clone()]).collect()
 }
 
-fn parse(defaults: &Settings, given: &[String]) -> Result<(RawConfig, Config), String> {
+/// The lines of all layers. `defaults` are those that follow from the user's options.
+fn read(of_folder: &Defaults, defaults: &Settings, given: &[String]) -> Result<RawConfig, String> {
+    let text = format!("port {FIRST_PORT}\n{BASE}\n{}", of_folder.text);
+    RawConfig::from_text("larder up", text.as_bytes())
+        .and_then(|raw| raw.with_arguments(&[&words(defaults), given].concat()))
+        .map_err(|error| describe(&error))
+}
+
+fn parse(
+    of_folder: &Defaults,
+    defaults: &Settings,
+    given: &[String],
+) -> Result<(RawConfig, Config), String> {
     // A `-` at the end would stand for the standard input.
-    let last = ["--dir", "."].map(str::to_owned);
-    let raw = RawConfig::from_arguments(&[&words(defaults), given, &last].concat());
-    let raw = raw.map_err(|error| describe(&error))?;
+    let raw = read(of_folder, defaults, &[given, &["--dir", "."].map(str::to_owned)].concat())?;
     let config = raw.parse().map_err(|error| describe(&error))?;
     Ok((raw, config))
 }

@@ -33,6 +33,8 @@ pub struct Process {
     pub zone: String,
     /// Its latest report; `None` while it loads its data.
     pub report: Option<Report>,
+    /// Its memory limit, once it has reported that; 0 stands for none.
+    pub maxmemory: Option<u64>,
     /// The file that it logs to.
     pub log: PathBuf,
     /// Whether it was outside the cluster when it last started or exited.
@@ -77,6 +79,7 @@ impl Process {
             ports: [node.ports.plain, node.ports.tls],
             zone: node.zone.clone(),
             report: None,
+            maxmemory: None,
             log: options.log(node.ports),
             is_removed,
             launch,
@@ -105,7 +108,11 @@ impl Process {
             return None;
         }
         while self.reports.read_line(&mut self.line).is_ok() && self.line.ends_with('\n') {
-            self.report = Report::parse(&std::mem::take(&mut self.line));
+            let line = std::mem::take(&mut self.line);
+            match line.strip_prefix(launcher::MAXMEMORY) {
+                Some(bytes) => self.maxmemory = bytes.trim_end().parse().ok(),
+                None => self.report = Report::parse(&line),
+            }
         }
         let status = self.child.try_wait().ok()??;
         self.has_exited = true;
@@ -116,6 +123,20 @@ impl Process {
     /// The last line that it printed, which has the reason if it could not start.
     pub fn last_words(&self) -> String {
         tail(&self.launch.output).lines().next_back().unwrap_or_default().to_owned()
+    }
+
+    /// Why it has probably died, and what to do about that.
+    pub fn likely_cause(&self, status: ExitStatus) -> String {
+        let output = self.launch.output.display();
+        match status.signal() {
+            Some(signal) if signal == Signal::KILL.as_raw() => {
+                let cure = if self.maxmemory == Some(0) { "Set" } else { "Lower" };
+                format!(
+                    "Unless you have killed it, the system has run out of memory. {cure} --maxmemory, or start fewer nodes."
+                )
+            }
+            _ => format!("The last line of {output} is: {}", self.last_words()),
+        }
     }
 
     /// Its latest warning that contains this text.

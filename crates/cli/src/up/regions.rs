@@ -18,7 +18,7 @@ use super::layout::Layout;
 use super::options::Options;
 use super::process::{self, Process, say};
 use super::record::Claim;
-use super::{background, watch};
+use super::{background, memory, watch};
 
 /// The distance between the ports of two regions.
 const PORT_DISTANCE: u16 = 100;
@@ -83,10 +83,6 @@ fn folder(wanted: &Arguments, index: u16) -> PathBuf {
 fn prepare(wanted: &Arguments, index: u16, first: Option<&Options>) -> Result<Region, String> {
     let mut own = Arguments { folder: folder(wanted, index), ..wanted.clone() };
     let mut set = |option: &str, value: String| own.options.extend([format!("--{option}"), value]);
-    // Regions do not support the default of `larder up`.
-    if !wanted.options.iter().any(|it| it == "--cache-tags") {
-        set("cache-tags", "no".to_owned());
-    }
     if wanted.tls {
         set("tls-regions", "yes".to_owned());
     }
@@ -182,6 +178,7 @@ fn serve(
             say(&format!("{name}:"));
             watch::show(nodes, options);
         }
+        say(&memory::describe(regions.iter().flat_map(|region| &region.nodes)));
         say(&format!(
             "{}\n{}",
             super::describe_ports(&first.layout, &first.options),
@@ -190,11 +187,15 @@ fn serve(
         say(&background::how_to_stop(&wanted.folder, wanted.detach));
         super::publish(claim, &first.nodes, &first.options)?;
         supervisor.ready();
+        let mut results = vec![Ok(()); regions.len()];
         std::thread::scope(|scope| {
-            for Region { options, nodes, .. } in regions.iter_mut() {
-                scope.spawn(|| watch::supervise(nodes, options, !wanted.no_restart, ended));
+            for (Region { options, nodes, .. }, result) in regions.iter_mut().zip(&mut results) {
+                scope.spawn(|| {
+                    *result = watch::supervise(nodes, options, !wanted.no_restart, ended)
+                });
             }
         });
+        results.into_iter().collect::<Result<(), String>>()?;
     }
     supervisor.stopping();
     say("Stopping all nodes");

@@ -8,7 +8,7 @@ use larder_server::startup::launcher::{Report, Role};
 
 use super::options::Options;
 use super::process::{Process, say, way};
-use super::restarts::Restarts;
+use super::restarts::{DEATHS_MAX, Restarts};
 
 const LOOK: Duration = Duration::from_millis(50);
 /// How long the nodes may take to serve once all have loaded their data, besides the time of an election.
@@ -97,7 +97,15 @@ struct Watched {
 
 /// Shows which nodes exit and which take over, and restarts nodes if `restart` is set. Returns when `ended` is set, or when all
 /// nodes have shut down.
-pub fn supervise(nodes: &mut [Process], options: &Options, restart: bool, ended: &AtomicBool) {
+///
+/// # Errors
+/// No node is left, and some kept dying.
+pub fn supervise(
+    nodes: &mut [Process],
+    options: &Options,
+    restart: bool,
+    ended: &AtomicBool,
+) -> Result<(), String> {
     let failover = Duration::from_millis(options.config.cluster_node_timeout).saturating_mul(4);
     let failover = failover.clamp(FAILOVER_WAIT_MIN, FAILOVER_WAIT_MAX);
     let watch = |node: &Process| Watched {
@@ -126,20 +134,26 @@ pub fn supervise(nodes: &mut [Process], options: &Options, restart: bool, ended:
             if watched.restarts.take_due(Instant::now(), awaits_failover) {
                 watched.awaits_sync = true;
                 if let Err(error) = node.restart() {
-                    let delay = watched.restarts.plan(Instant::now(), false, failover).as_secs();
-                    say(&format!(
-                        "Can't restart {}: {error}; next attempt in {delay} s",
-                        node.address
-                    ));
+                    let next = match watched.restarts.plan(Instant::now(), false, failover) {
+                        Some(delay) => format!("next attempt in {} s", delay.as_secs()),
+                        None => "it stays down until the next larder up".to_owned(),
+                    };
+                    say(&format!("Can't restart {}: {error}; {next}", node.address));
                 }
             }
         }
         let is_dead = |it: &Watched| it.restarts.is_planned() && !it.was_orderly;
         if !nodes.iter().any(Process::is_running) && !watched.iter().any(is_dead) {
-            return;
+            return match watched.iter().any(|it| it.restarts.has_given_up()) {
+                true => {
+                    Err("No node is left. Remove the cause above, and run larder up again.".into())
+                }
+                false => Ok(()),
+            };
         }
         std::thread::sleep(LOOK);
     }
+    Ok(())
 }
 
 /// Plans the restart of a node that has exited, if `failover` says how long it may wait for its replica.
@@ -158,13 +172,20 @@ fn tell_exit(
     let next = match failover {
         _ if node.is_removed => "; it was removed from the cluster, and stays down".to_owned(),
         None => String::new(),
-        Some(failover) => {
-            let delay = watched.restarts.plan(Instant::now(), status.success(), failover);
-            let or_later = if has_slots(node) { ", or after the failover" } else { "" };
-            format!("; it restarts in {} s{or_later}", delay.as_secs())
-        }
+        Some(failover) => match watched.restarts.plan(Instant::now(), status.success(), failover) {
+            Some(delay) => {
+                let or_later = if has_slots(node) { ", or after the failover" } else { "" };
+                format!("; it restarts in {} s{or_later}", delay.as_secs())
+            }
+            None => format!(
+                "; after {DEATHS_MAX} deaths in a row, it stays down until the next larder up"
+            ),
+        },
     };
     say(&format!("{} {what}{next}", node.address));
+    if watched.restarts.has_died_again() {
+        say(&format!("{} keeps dying. {}", node.address, node.likely_cause(status)));
+    }
 }
 
 /// `lost` is when a primary died whose slots no other node has taken yet.

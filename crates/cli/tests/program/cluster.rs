@@ -11,7 +11,8 @@ use crate::harness::nodes::process_of;
 use crate::up::Up;
 
 fn start<'f>(folder: &'f Folder, port: u16, options: &str) -> Up<'f> {
-    Up::start(folder, &format!("--port {port} --dir nodes {options}"))
+    let shape = "--shards 3 --cluster-node-timeout 1000";
+    Up::start(folder, &format!("--port {port} --dir nodes {shape} {options}"))
 }
 
 /// Stops the cluster as Ctrl-C does.
@@ -116,7 +117,10 @@ fn redis_cli_moves_slots_with_their_keys() {
 fn a_redis_server_is_a_fellow_member() {
     let folder = Folder::new("mixed");
     let port = free_ports(4);
-    let up = start(&folder, port, "--replicas 0");
+    let up = start(&folder, port, "--replicas 0 --cluster-require-secret no");
+    let output =
+        crate::harness::run(&["cluster", "keepers", &format!("127.0.0.1:{port}"), "off", "--yes"]);
+    assert!(output.status.success(), "{output:?}");
     assert_eq!(routed(port, "SET key value").1, "OK");
     let (owner, _) = routed(port, "GET key");
     let own = port + 3;

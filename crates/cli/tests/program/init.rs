@@ -160,23 +160,6 @@ fn haproxy_listens_on_ipv6_where_the_profile_uses_it() {
 }
 
 #[test]
-fn only_new_profiles_deny_migrate_to_applications() {
-    let folder = Folder::new("init-migrate");
-    let denies = || {
-        let users = fs::read_to_string(folder.path("p/nodes/10.0.0.1/users.acl")).unwrap();
-        users.lines().any(|line| line.starts_with("user default ") && line.contains(" -migrate "))
-    };
-    expect(&folder, INIT, true, "");
-    assert!(denies());
-    let path = folder.path("p/profile.json");
-    let mut state: Value = serde_json::from_str(&fs::read_to_string(&path).unwrap()).unwrap();
-    state.as_object_mut().unwrap().remove("deniesMigrate").unwrap();
-    fs::write(path, state.to_string()).unwrap();
-    expect(&folder, "init p", true, "");
-    assert!(!denies());
-}
-
-#[test]
 fn a_witness_is_a_seed_but_gets_no_data_and_no_clients() {
     let folder = Folder::new("init-witness");
     expect(&folder, "init p a=x b=y --witness w=z", true, "");

@@ -121,6 +121,7 @@ mod upkeep;
 mod user_limits;
 mod users;
 mod value_compression;
+mod ways_to_start;
 mod whole_cluster;
 mod whole_slots;
 mod workers;

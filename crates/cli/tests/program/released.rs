@@ -189,7 +189,7 @@ fn tagged_entries_of_an_earlier_release_are_served_and_invalidated() {
     for appendonly in ["no", "yes"] {
         let folder = Folder::new("released-tags");
         copy(&releases().find(|release| release.ends_with("5a5a4edd")).unwrap(), &folder.0);
-        let setup = larder().dir(&folder).option("cache-tags", "yes");
+        let setup = larder().dir(&folder);
         let server = setup.option("appendonly", appendonly).start();
         let mut client = server.connect();
         for (db, key) in [(0, "base:page"), (3, "later:page")] {
@@ -290,5 +290,5 @@ fn a_profile_of_an_earlier_release_is_renewed_and_keeps_its_secrets() {
     assert_eq!(secrets(), before);
     assert!(read("nodes/127.0.0.2/larder.conf").contains("cluster-seeds 127.0.0.2"));
     let users = read("nodes/127.0.0.2/users.acl");
-    assert!(!users.contains("notify-keyspace-events"), "earlier releases refuse that rule");
+    assert!(users.contains(" -migrate ") && users.contains("|notify-keyspace-events"), "{users}");
 }

@@ -139,8 +139,11 @@ fn migrate_to_and_from(program: &str) {
 }
 
 /// Starts an encrypted cluster, and writes a hundred keys.
-fn encrypted_cluster(folder: &Folder, port: u16) -> Up<'_> {
-    let up = Up::start(folder, &format!("--tls --replicas 0 --port {port} --dir nodes"));
+fn encrypted_cluster<'f>(folder: &'f Folder, port: u16, options: &str) -> Up<'f> {
+    let up = Up::start(
+        folder,
+        &format!("--tls --shards 3 --replicas 0 --port {port} --dir nodes {options}"),
+    );
     assert!(up.cli("set hello world").ends_with("OK"), "the printed command works");
     let files = folder.path("nodes/tls");
     let mut cluster = ClusterClient::with(port, move |port| client(&files, port));
@@ -154,7 +157,7 @@ fn encrypted_cluster(folder: &Folder, port: u16) -> Up<'_> {
 #[ignore = "needs several servers"]
 fn one_command_starts_a_cluster_that_speaks_only_tls() {
     let (folder, port) = (Folder::new("tls-up"), free_ports(3));
-    let _up = encrypted_cluster(&folder, port);
+    let _up = encrypted_cluster(&folder, port, "");
     Client::to(port).ask_closing("PING");
 }
 
@@ -162,8 +165,13 @@ fn one_command_starts_a_cluster_that_speaks_only_tls() {
 #[ignore = "needs Redis 7.0"]
 fn one_command_starts_an_encrypted_cluster_and_redis_joins_it() {
     let (folder, port) = (Folder::new("tls-up"), free_ports(4));
-    let _up = encrypted_cluster(&folder, port);
+    let _up = encrypted_cluster(&folder, port, "--cluster-require-secret no");
     let files = folder.path("nodes/tls");
+    until("the keepers are off", || {
+        let _ = client(&files, port).unwrap().ask_any("CLUSTER KEEPERS OFF");
+        let info = |node| client(&files, node).unwrap().ask("INFO everything");
+        (port..port + 3).all(|node| !info(node).contains("cluster_is_keeper"))
+    });
 
     let (own, node) = (port + 3, (port + 3).to_string());
     let _redis = with_tls(Setup::peer(Peer::Redis70), &files, own)

@@ -79,7 +79,7 @@ fn an_encrypted_cluster_is_found_from_one_node() {
     let dir = folder.path("cluster").display().to_string();
     let port = first.to_string();
     let mut up = Command::new(PROGRAM);
-    up.args(["up", "--tls", "--replicas", "0", "--save", "", "--port", &port, "--dir", &dir]);
+    up.args(["up", "--tls", "--shards=3", "--replicas=0", "--port", &port, "--dir", &dir]);
     up.stdin(Stdio::null()).stdout(Stdio::null());
     let _cluster = Server::launch_cluster(up, first).unwrap();
     let file = |name: &str| format!("{dir}/tls/{name}");

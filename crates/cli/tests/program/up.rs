@@ -36,7 +36,7 @@ impl Up<'_> {
         up
     }
 
-    fn output(&self) -> String {
+    pub fn output(&self) -> String {
         fs::read_to_string(self.folder.path("log")).unwrap()
     }
 
@@ -152,7 +152,8 @@ fn move_through(starts: &[(&str, &str)]) {
     let (folder, port) = (Folder::new("up-bind"), free_ports(3));
     let mut first = true;
     for (bind, host) in starts {
-        let up = Up::start(&folder, &format!("--port {port} --replicas 0 --bind {bind}"));
+        let up =
+            Up::start(&folder, &format!("--port {port} --shards 3 --replicas 0 --bind {bind}"));
         for key in ["a", "b", "c"] {
             let expected = if first { "" } else { "kept" };
             assert_eq!(up.cli(&format!("set {key} kept get")), expected, "{bind}");
@@ -262,7 +263,7 @@ fn a_wrong_option_is_named_before_anything_is_written() {
 #[ignore = "needs several servers"]
 fn a_node_that_is_paused_or_cannot_save_is_not_killed() {
     let (folder, port) = (Folder::new("up-unsaved"), free_ports(1));
-    let options = format!("--port {port} --shards 1 --replicas 0");
+    let options = format!("--port {port} --replicas 0 --appendonly no");
     let up = Up::start(&folder, &options);
     assert_eq!(up.cli("set key kept"), "OK");
     // No file can replace a folder.
@@ -274,6 +275,10 @@ fn a_node_that_is_paused_or_cannot_save_is_not_killed() {
     fs::remove_dir_all(snapshot).unwrap();
     assert_eq!(up.exited().0, Some(0));
     let up = Up::start(&folder, &options);
+    assert_eq!(up.cli("get key"), "kept");
+    up.stop();
+    // The folder's own options bring the AOF, which must begin with the snapshot's data.
+    let up = Up::start(&folder, &format!("--port {port}"));
     assert_eq!(up.cli("get key"), "kept");
     up.stop();
 }
@@ -337,30 +342,57 @@ fn all_nodes_start_with_the_same_secret() {
 
 #[test]
 #[ignore = "needs several servers"]
-fn a_new_folder_serves_plain_applications_and_an_earlier_one_keeps_its_options() {
-    let (folder, port) = (Folder::new("up-defaults"), free_ports(4));
-    let options = format!(
-        "--port {port} --forward-port {} --shards 2 --replicas 0 --cluster-node-timeout 20000",
-        port + 2
-    );
-    for start in 1..=2 {
-        let up = Up::start(&folder, &options);
-        let mut client = Client::to(port + 2);
-        assert_eq!(client.ask("SELECT 15"), "OK");
-        assert_eq!(client.pipeline(["MULTI", "INCR a", "INCR b", "EXEC"])[3][1], start);
-        assert_eq!(client.ask("RENAME a d"), "OK");
-        assert_eq!(client.ask("RENAME d b2"), "OK");
-        let output = up.stop();
-        assert!(output.contains("are not atomic") && output.contains("--shards 1"), "{output}");
-    }
-
-    // Earlier releases wrote no such file.
-    let earlier = Folder::new("up-earlier");
-    Up::start(&earlier, &options).stop();
-    fs::remove_file(earlier.path("larder-cluster/defaults.conf")).unwrap();
-    let up = Up::start(&earlier, &options);
-    let mut client = Client::to(port + 2);
-    assert!(client.ask_error("SELECT 1").contains("not allowed"));
+fn several_shards_have_keepers_and_refuse_what_would_not_be_atomic() {
+    let (folder, port) = (Folder::new("up-shards"), free_ports(6));
+    let options = format!("--port {port} --forward-port {} --shards 3 --replicas 0", port + 3);
+    let up = Up::start(&folder, &options);
+    let mut client = Client::to(port + 3);
+    assert_eq!(client.ask("SELECT 15"), "OK");
     assert!(client.ask_error("RENAME a b").starts_with("CROSSSLOT"));
+    assert_eq!(Client::to(port).field("cluster_is_keeper"), "1");
     assert!(up.stop().contains("across slots are refused"));
+}
+
+#[test]
+fn an_earlier_folder_gets_no_limit_and_keeps_only_the_options_that_its_user_chose() {
+    const OF_0_7: &str = include_str!("../released/e5b0adce/cluster/defaults.conf");
+    let (folder, port) = (Folder::new("up-earlier"), free_ports(1));
+    let (options, file) = (format!("--port {port} --replicas 0"), "larder-cluster/defaults.conf");
+    Up::start(&folder, &options).stop();
+    let values = || {
+        let up = Up::start(&folder, &options);
+        let names =
+            ["cluster-databases", "forward-rename-across-slots", "forward-split-transactions"];
+        let value = |name: &str| Client::to(port).ask(format!("CONFIG GET {name}"))[1].text();
+        assert_eq!(
+            ["maxmemory", "maxmemory-policy", "appendonly"].map(value),
+            ["0", "noeviction", "no"]
+        );
+        let (values, output) = (names.map(value).join(" "), up.stop());
+        assert!(output.contains("no memory limit"), "{output}");
+        (values, output.contains("Removed forward-split-transactions"))
+    };
+    folder.file(file, OF_0_7);
+    assert_eq!(values(), ("16 no no".to_owned(), true));
+    assert_eq!(values(), ("16 no no".to_owned(), false));
+    folder.file(file, &format!("{OF_0_7}timeout 900\n"));
+    assert_eq!(values(), ("16 yes yes".to_owned(), false));
+    // The first releases wrote no such file.
+    fs::remove_file(folder.path(file)).unwrap();
+    assert_eq!(values(), ("1 no no".to_owned(), false));
+}
+
+#[test]
+#[ignore = "waits for several restarts"]
+fn a_node_that_keeps_dying_is_given_up_with_the_likely_cause() {
+    let (folder, port) = (Folder::new("up-dying"), free_ports(1));
+    let up = Up::start(&folder, &format!("--port {port} --replicas 0"));
+    for restarts in 0..5 {
+        until("it runs", || up.output().matches("is running again").count() == restarts);
+        signal(process_of(port), "-KILL").unwrap();
+    }
+    let (code, output) = up.exited();
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains("run out of memory. Lower --maxmemory"), "{output}");
+    assert!(output.contains("after 5 deaths in a row, it stays down"), "{output}");
 }

@@ -58,7 +58,9 @@ impl Drop for Detached {
 #[ignore = "needs several servers"]
 fn commands_on_data_cover_all_shards_with_and_without_forwarding_ports() {
     for forward in [free_ports(3), 0] {
-        let options = format!("--replicas 0 --cluster-node-timeout 30000 --forward-port {forward}");
+        let options = format!(
+            "--shards 3 --replicas 0 --cluster-node-timeout 30000 --forward-port {forward}"
+        );
         let (up, banner) = Detached::start("whole-shards", &options);
         let suggested = if forward == 0 { up.port } else { forward };
         assert!(banner.contains(&format!("larder cli -p {suggested} set")), "{banner}");
@@ -113,7 +115,7 @@ fn down_stops_only_a_living_up_and_keeps_its_data() {
     let record = fs::read(&path).unwrap();
     assert!(up.ask("down").contains("The cluster has stopped"));
     assert!(Client::try_to(up.port).is_err());
-    assert!(up.folder.path(&format!("larder-cluster/{}/dump.rdb", up.port)).exists());
+    assert!(up.folder.path(&format!("larder-cluster/{}/appendonlydir", up.port)).exists());
 
     // A crash leaves the record behind.
     fs::write(&path, record).unwrap();

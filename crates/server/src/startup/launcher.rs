@@ -16,6 +16,9 @@ use crate::system::threads;
 /// The environment variable that `larder up` sets for its nodes.
 pub const VARIABLE: &str = "LARDER_ENDS_WITH_PARENT";
 
+/// Begins the line with the node's `maxmemory`, which precedes each report.
+pub const MAXMEMORY: &str = "maxmemory,";
+
 /// The time between two checks for a change.
 const INTERVAL: Duration = Duration::from_millis(50);
 
@@ -107,12 +110,13 @@ pub fn start_reports(server: &Arc<Server>) -> Result<(), String> {
         let mut sent = None;
         loop {
             let report = Report::of(&server);
-            if sent.as_ref() != Some(&report) && socket.write_all(report.line().as_bytes()).is_err()
-            {
+            let limit = server.node.config().maxmemory;
+            let lines = format!("{MAXMEMORY}{limit}\n{}", report.line());
+            if sent.as_ref() != Some(&lines) && socket.write_all(lines.as_bytes()).is_err() {
                 // `larder up` has exited.
                 return;
             }
-            sent = Some(report);
+            sent = Some(lines);
             std::thread::sleep(INTERVAL);
         }
     };

@@ -37,7 +37,8 @@ const DEATH: Duration = Duration::from_secs(2);
 pub fn run(subject: &str, event: Event, check: Check) -> Result<String> {
     let port = free_ports(NODES);
     let mut up = Command::new(subject);
-    up.args(["up", "--port", &port.to_string(), "--save", "", "--dir", "nodes"]);
+    up.args(["up", "--port", &port.to_string(), "--shards", "3", "--dir", "nodes"]);
+    up.args(["--cluster-node-timeout", "1000"]);
     up.stdin(Stdio::null()).stdout(Stdio::null());
     let _cluster = Server::launch_cluster(up, port)?;
     larder_testing::try_settled_at(port..port + NODES, Client::try_to)?;
