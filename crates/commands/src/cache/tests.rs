@@ -12,7 +12,7 @@ fn token_of(harness: &mut CommandHarness, request: &str, state: &str) -> String 
     harness.now.0 += 1;
     let reply = harness.run(request);
     let words: Vec<&str> = reply.split(' ').collect();
-    assert_eq!((words[2], words[words.len() - 2]), (state, "$16"), "{reply}");
+    assert_eq!((words[2], words[words.len() - 2]), (state, "$32"), "{reply}");
     words[words.len() - 1].to_owned()
 }
 
