@@ -48,7 +48,7 @@ pub struct Source {
     pub databases: BTreeSet<u64>,
     pub has_field_ttl: bool,
     /// Some keys are cache entries with tags.
-    pub has_tags: bool,
+    has_tags: bool,
     /// For each database, the slots in which some key has a TTL.
     pub slots_with_ttl: BTreeMap<u64, SlotSet>,
     /// The memory of all keys in the files, also of those that are left out.

@@ -12,7 +12,7 @@ fn token_of(harness: &mut CommandHarness, request: &str, state: &str) -> String 
     harness.now.0 += 1;
     let reply = harness.run(request);
     let words: Vec<&str> = reply.split(' ').collect();
-    assert_eq!((words[2], words[words.len() - 2]), (state, "$16"), "{reply}");
+    assert_eq!((words[2], words[words.len() - 2]), (state, "$32"), "{reply}");
     words[words.len() - 1].to_owned()
 }
 
@@ -151,14 +151,7 @@ fn what_the_server_cannot_check_is_never_served() {
         let (mut out, entry) = (Vec::new(), head.with_body(b"v"));
         let mut reply = Reply::new(&mut out, harness.version);
         let args = Args::new(&[b"CACHE.GET", b"k"]);
-        assert!(!answer_hit(
-            &mut reply,
-            args,
-            Text::Bytes(&entry),
-            harness.now,
-            &harness.keyspace,
-            Reply::bulk
-        ));
+        assert!(!answer_hit(&mut reply, args, Text::Bytes(&entry), harness.now, Reply::bulk));
         assert_eq!(out, b"");
     }
 }
