@@ -1,7 +1,10 @@
 //! Data that earlier releases stored opens whole. `released` has a folder for each release, named by its commit: the files that it
 //! left (`dump.rdb` and `appendonlydir`, which hold the same, and perhaps `users.acl`), and what it answered of each key
 //! (`expected.tsv`: database, type, key, deadline, and the value's parts, all escaped as Rust escapes bytes). Libraries of functions,
-//! users and indexes have lines there, too. `cluster`, where a release has it, is a folder of `larder up` with its own `expected.tsv`.
+//! users and indexes have lines there, too. `cluster`, `no-loss`, `unsharded` and `regions`, where a release has them, are folders of
+//! `larder up`, each with its own `expected.tsv`.
+
+mod deployments;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -166,14 +169,15 @@ fn what_earlier_releases_stored_opens_whole() {
             count += 1;
         }
     }
-    assert!(count >= 14, "a release was not looked at");
+    assert!(count >= 18, "a release was not looked at");
 }
 
 #[test]
 fn memcached_items_of_earlier_releases_keep_their_flags() {
-    for (commit, appendonly) in ["f8d9da3", "6ad5efd6", "5a5a4edd", "f36c3bcf", "e5b0adce"]
-        .into_iter()
-        .flat_map(|it| [(it, "no"), (it, "yes")])
+    for (commit, appendonly) in
+        ["f8d9da3", "6ad5efd6", "5a5a4edd", "f36c3bcf", "e5b0adce", "7301cb5a"]
+            .into_iter()
+            .flat_map(|it| [(it, "no"), (it, "yes")])
     {
         let release = releases().find(|release| release.ends_with(commit)).unwrap();
         let folder = Folder::new("released-flags");
@@ -254,7 +258,7 @@ fn a_cluster_that_an_earlier_release_stored_starts_again() {
         assert_eq!(up.ended(), Some(0));
         count += 1;
     }
-    assert!(count >= 6, "a cluster was not looked at");
+    assert!(count >= 7, "a cluster was not looked at");
 }
 
 fn stored_by_0_5(name: &str) -> PathBuf {
