@@ -119,7 +119,7 @@ fn screen(bytes: &[u8], size: usize) {
     let mut passed: Vec<u8> =
         bytes.chunks(size).flat_map(|it| screen.pass(it.to_vec()).0).collect();
     if !screen.is_rejected() {
-        passed.extend(screen.admit());
+        passed.extend(screen.held());
         assert_eq!(passed, bytes);
     }
 }

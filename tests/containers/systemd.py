@@ -235,7 +235,7 @@ def cluster(site: Site) -> None:
     writer.start()
 
     use_tools(site, "tools")
-    with writer.watching("the upgrade from 0.5", UPGRADE_PAUSE_MAX):
+    with writer.watching("the upgrade from the previous release", UPGRADE_PAUSE_MAX):
         upgrade(site, machines)
     with writer.watching("another build of the same release", UPGRADE_PAUSE_MAX):
         upgrade(site, machines, "--reinstall")

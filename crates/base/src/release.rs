@@ -14,7 +14,7 @@ pub struct Release {
 
 impl Release {
     /// The oldest release that may run beside this one. It defines the window of rolling upgrades.
-    pub const OLDEST_PEER: Release = Release::new(0, 5);
+    pub const OLDEST_PEER: Release = Release::new(0, 7);
 
     /// The release of this program.
     pub const CURRENT: Release = match (
@@ -60,19 +60,12 @@ pub fn too_old(subject: &str) -> String {
 }
 
 /// The sentence that says how to upgrade from such a release, without a full stop.
-#[must_use]
-pub fn the_way() -> String {
-    let oldest = Release::OLDEST_PEER;
-    let next = Release { minor: oldest.minor + 1, ..oldest };
-    format!(
-        "Upgrade to {oldest} or {next} first, node by node; or stop all nodes, upgrade them, and start them together"
-    )
-}
+pub const THE_WAY: &str = "Stop all nodes, upgrade them, and start them on their files";
 
 /// Both sentences.
 #[must_use]
 pub fn refusal(subject: &str) -> String {
-    format!("{}. {}", too_old(subject), the_way())
+    format!("{}. {THE_WAY}", too_old(subject))
 }
 
 #[cfg(test)]
@@ -81,11 +74,11 @@ mod tests {
     use crate::Rng;
 
     #[test]
-    fn the_window_is_the_last_two_releases() {
+    fn the_window_is_the_previous_release() {
         let oldest = Release::OLDEST_PEER;
-        assert_eq!(Release { minor: oldest.minor + 2, ..oldest }, Release::CURRENT);
+        assert_eq!(Release { minor: oldest.minor + 1, ..oldest }, Release::CURRENT);
         let is_too_old = |version| Release::parse(version).map(Release::is_too_old);
-        assert_eq!(["0.4.9", "0.10.0", "1.0"].map(is_too_old), [true, false, false].map(Some));
+        assert_eq!(["0.6.9", "0.10.0", "1.0"].map(is_too_old), [true, false, false].map(Some));
         assert_eq!(["", "0", "0.x"].map(is_too_old), [None; 3]);
     }
 

@@ -147,10 +147,6 @@ fn serve(
             complain(&reason);
             ExitCode::from(status_if_port_taken)
         }
-        Err(StartError::OldPeer(reason)) => {
-            complain(&reason);
-            ExitCode::from(BAD_CONFIGURATION)
-        }
         Err(StartError::Other(reason)) => finish(Err(reason)),
     }
 }

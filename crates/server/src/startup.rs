@@ -4,7 +4,6 @@
 mod features;
 pub mod launcher;
 pub mod memcached;
-mod old_peers;
 mod plain_members;
 pub mod rehearsal;
 
@@ -46,8 +45,6 @@ use crate::worker::Worker;
 pub enum StartError {
     /// Another program listens on one of its ports. A supervisor that tried again would take the port when that program restarts.
     PortTaken(String),
-    /// A peer is outside the window of rolling upgrades. No file has changed, and another attempt would fare no better.
-    OldPeer(String),
     /// Any other reason.
     Other(String),
 }
@@ -104,9 +101,7 @@ pub fn serve(
     }
     let result = run(raw, config, memory, supervisor, background, memcached);
     result.inspect_err(|error| {
-        let (StartError::PortTaken(reason)
-        | StartError::OldPeer(reason)
-        | StartError::Other(reason)) = error;
+        let (StartError::PortTaken(reason) | StartError::Other(reason)) = error;
         warning(reason);
     })
 }
@@ -235,7 +230,6 @@ fn open(
     if let Some(tls) = tls.as_ref().filter(|_| config.cluster_enabled && config.tls_cluster) {
         plain_members::require_none(&config, tls)?;
     }
-    old_peers::require_none(&config, tls.as_ref()).map_err(StartError::OldPeer)?;
     let listeners = BoundListeners::open(&config, tls.as_ref())?;
     let (mut reactors, mut workers) = (Vec::new(), Vec::new());
     for _ in 0..count {

@@ -83,11 +83,11 @@ pub const LONG: Tier = Tier {
         ).covering(&[paths::PROGRAM_TESTS]),
         step(
             "upgrade",
-            "from the last two releases and back, under load, and from 0.4 with a stop",
+            "from the previous release and back, under load",
             &[],
-            &[Check("upgrade"), Check("upgrade --release 0.5"), Check("upgrade --release 0.4")],
+            &[Check("upgrade")],
         )
-        .building(&[Check("upgrade --build-only"), Check("upgrade --release 0.5 --build-only"), Check("upgrade --release 0.4 --build-only")]),
+        .building(&[Check("upgrade --build-only")]),
         step(
             "operate",
             "`larder cluster` under load, and killed halfway",

@@ -12,5 +12,5 @@ pub(crate) fn require(node: &Address, version: &str) -> Result<(), Failure> {
     }
     let problem = release::too_old(&format!("Node {node}"));
     Err(Failure::new(format!("{problem}."))
-        .advise(format!("{}. Until then, use the tool of that release.", release::the_way())))
+        .advise(format!("{}. Until then, use the tool of that release.", release::THE_WAY)))
 }

@@ -24,7 +24,7 @@ pub use extensions::{ExtensionSet, Extensions};
 pub use failover::FailoverNotice;
 pub use introduction::{ClusterSecret, Identity, Introduction, Nonces, Token};
 pub use reader::{BadStream, FrameReader, SenderState};
-pub use screen::{Screen, Suspect};
+pub use screen::Screen;
 pub use services::ServiceNotice;
 pub use short::{full_len, shorten};
 pub use upkeep::UpkeepNotice;

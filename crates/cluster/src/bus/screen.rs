@@ -1,29 +1,18 @@
 //! Checks the release of the node at the other end of a link, before the membership code gets any message from it. To that code,
-//! a rejected node is silent, and one that is being asked is slow.
+//! a rejected node is silent.
 //!
-//! | Sender | Sign in its first message |
-//! |---|---|
-//! | Redis or Valkey | No [`status::PRESENT`] |
-//! | 0.7 or later | [`Header::release`] |
-//! | 0.6 | [`Header::reads_short`] |
-//! | 0.3 or earlier | Larder's extensions, without the state of its disk. It sends them only to nodes that it has heard. |
-//! | 0.4 or 0.5 | None, so the runtime must ask it |
+//! Redis and Valkey send no [`status::PRESENT`], and always pass. A Larder node that names no [`Header::release`] is too old.
 
 use larder_base::release::Release;
 
 use super::reader::{Framing, framing};
-use super::{
-    Body, CONTROL_FRAME_BYTES_MAX, Decoded, Header, Message, SIGNATURE, SenderState,
-    UNKNOWN_SENDER_BYTES_MAX, decode, status,
-};
-
-/// The newest release whose header has no sign.
-const UNMARKED: Release = Release::new(0, 5);
+use super::{Decoded, Header, SIGNATURE, SenderState, UNKNOWN_SENDER_BYTES_MAX, decode, status};
 
 /// The check of one link.
 #[derive(Debug, Default)]
 pub struct Screen {
     state: State,
+    /// The beginning of the first message.
     held: Vec<u8>,
 }
 
@@ -31,31 +20,16 @@ pub struct Screen {
 enum State {
     #[default]
     Reading,
-    Asking,
     Admitted,
     Rejected,
 }
 
-/// A sender that was not admitted, with the header of its first message.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Suspect {
-    /// It is outside the window, and the link is rejected.
-    TooOld(Box<Header>),
-    /// Its bytes are held until [`Screen::admit`] or [`Screen::reject`].
-    Unclear(Box<Header>),
-}
-
 impl Screen {
-    /// Takes bytes of the link, and returns those that may pass. A link yields at most one suspect.
-    pub fn pass(&mut self, bytes: Vec<u8>) -> (Vec<u8>, Option<Suspect>) {
+    /// Takes bytes of the link, and returns those that may pass. The call that rejects the link also returns its first header.
+    pub fn pass(&mut self, bytes: Vec<u8>) -> (Vec<u8>, Option<Box<Header>>) {
         match self.state {
             State::Admitted => (bytes, None),
             State::Rejected => (Vec::new(), None),
-            State::Asking => {
-                self.held.extend(bytes);
-                let is_full = self.held.len() > CONTROL_FRAME_BYTES_MAX;
-                (if is_full { self.admit() } else { Vec::new() }, None)
-            }
             State::Reading => {
                 self.held.extend(bytes);
                 self.read()
@@ -63,40 +37,29 @@ impl Screen {
         }
     }
 
-    fn read(&mut self) -> (Vec<u8>, Option<Suspect>) {
+    fn read(&mut self) -> (Vec<u8>, Option<Box<Header>>) {
         let mut passed = 0;
-        let suspect = loop {
+        loop {
             match first_frame(self.held.get(passed..).unwrap_or_default()) {
-                First::Incomplete => break None,
+                First::Incomplete => return (self.held.drain(..passed).collect(), None),
                 First::Introduction(len) => passed += len,
-                First::Other(None) => return (self.admit(), None),
-                First::Other(suspect) => break suspect,
+                First::Other => {
+                    self.state = State::Admitted;
+                    return (std::mem::take(&mut self.held), None);
+                }
+                First::TooOld(header) => {
+                    self.state = State::Rejected;
+                    self.held.truncate(passed);
+                    return (std::mem::take(&mut self.held), Some(header));
+                }
             }
-        };
-        let bytes = self.held.drain(..passed).collect();
-        match suspect {
-            Some(Suspect::TooOld(_)) => self.reject(),
-            Some(Suspect::Unclear(_)) => self.state = State::Asking,
-            None => {}
         }
-        (bytes, suspect)
     }
 
-    /// Lets all further bytes pass, and returns those that were held.
-    pub fn admit(&mut self) -> Vec<u8> {
-        self.state = State::Admitted;
-        std::mem::take(&mut self.held)
-    }
-
-    /// Drops the bytes that were held, and all further ones.
-    pub fn reject(&mut self) {
-        *self = Screen { state: State::Rejected, held: Vec::new() };
-    }
-
-    /// Whether no message has come yet.
+    /// The bytes that wait for the rest of the first message.
     #[must_use]
-    pub fn is_reading(&self) -> bool {
-        self.state == State::Reading
+    pub fn held(&self) -> &[u8] {
+        &self.held
     }
 
     /// Whether nothing is to be sent on the link either.
@@ -110,43 +73,33 @@ enum First {
     Incomplete,
     /// A step of the handshake with a seed, which says nothing about the release.
     Introduction(usize),
-    /// A message, or bytes that the link's reader is to deal with.
-    Other(Option<Suspect>),
+    /// A message of a node that is outside the window.
+    TooOld(Box<Header>),
+    /// Any other message, or bytes that the link's reader is to deal with.
+    Other,
 }
 
 fn first_frame(bytes: &[u8]) -> First {
     let Some(start) = bytes.first_chunk() else {
         let may_be_frame = bytes.iter().zip(SIGNATURE).all(|(byte, expected)| byte == expected);
-        return if may_be_frame { First::Incomplete } else { First::Other(None) };
+        return if may_be_frame { First::Incomplete } else { First::Other };
     };
     let len = match framing(start, SenderState::Member) {
         Ok(Framing::Read(len)) if len <= UNKNOWN_SENDER_BYTES_MAX => len,
-        Ok(_) | Err(_) => return First::Other(None),
+        Ok(_) | Err(_) => return First::Other,
     };
     match bytes.get(..len).map(decode) {
         None => First::Incomplete,
         Some(Ok(Decoded::Introduction(_))) => First::Introduction(len),
-        Some(Ok(Decoded::Full(message))) => First::Other(suspect(message)),
-        Some(Ok(Decoded::Light(_) | Decoded::OtherVersion) | Err(_)) => First::Other(None),
+        Some(Ok(Decoded::Full(it))) if is_too_old(&it.header) => First::TooOld(Box::new(it.header)),
+        Some(Ok(Decoded::Full(_) | Decoded::Light(_) | Decoded::OtherVersion) | Err(_)) => {
+            First::Other
+        }
     }
 }
 
-fn suspect(Message { header, body }: Message) -> Option<Suspect> {
-    if header.status & status::PRESENT == 0 {
-        return None;
-    }
-    let omits_disk = matches!(&body, Body::Heartbeat { extensions, .. }
-        if extensions.upkeep.is_some() && extensions.services.and_then(|it| it.disk_works).is_none());
-    let newest_possible = match header.release {
-        Some(release) => release,
-        None if header.reads_short => Release::new(0, 6),
-        None if omits_disk => Release::new(0, 3),
-        None => UNMARKED,
-    };
-    if newest_possible.is_too_old() {
-        return Some(Suspect::TooOld(Box::new(header)));
-    }
-    (newest_possible == UNMARKED).then(|| Suspect::Unclear(Box::new(header)))
+fn is_too_old(header: &Header) -> bool {
+    header.status & status::PRESENT != 0 && header.release.is_none_or(Release::is_too_old)
 }
 
 #[cfg(test)]
@@ -155,24 +108,16 @@ mod tests {
 
     use super::*;
     use crate::bus::tests::header;
-    use crate::bus::{
-        ExtensionSet, Extensions, Introduction, Kind, ServiceNotice, UpkeepNotice, encode,
-    };
+    use crate::bus::{Body, ExtensionSet, Extensions, Introduction, Kind, Message, encode};
 
     /// A PING as Larder 0.`minor` sends it to a member, or as Redis does for 0.
     fn ping(minor: u8) -> Vec<u8> {
         let header = Header {
             status: if minor == 0 { 0 } else { status::PRESENT },
-            reads_short: minor >= 6,
             release: (minor >= 7).then_some(Release::new(0, minor)),
             ..header()
         };
-        let disk_works = (minor >= 4).then_some(true);
-        let extensions = Extensions {
-            upkeep: (minor >= 1).then(UpkeepNotice::default),
-            services: (minor >= 3).then(|| ServiceNotice { disk_works, ..Default::default() }),
-            ..Extensions::default()
-        };
+        let extensions = Extensions::default();
         let body = Body::Heartbeat { kind: Kind::Ping, gossip: Vec::new(), extensions };
         encode(&Message { header, body }, ExtensionSet::Larder)
     }
@@ -183,19 +128,11 @@ mod tests {
         for minor in 0..=9 {
             let mut screen = Screen::default();
             let all = [hello.clone(), ping(minor)].concat();
-            let (passed, suspect) = screen.pass(all.clone());
-            match minor {
-                1..=3 => {
-                    assert!(matches!(suspect, Some(Suspect::TooOld(_))) && screen.is_rejected());
-                    assert_eq!(screen.pass(ping(minor)), (Vec::new(), None));
-                }
-                4 | 5 => {
-                    assert!(matches!(suspect, Some(Suspect::Unclear(_))) && passed == hello);
-                    assert_eq!(screen.pass(vec![7]), (Vec::new(), None));
-                    assert_eq!(screen.admit(), [ping(minor), vec![7]].concat());
-                }
-                _ => assert_eq!((passed, suspect), (all, None)),
-            }
+            let (passed, rejected) = screen.pass(all.clone());
+            let is_too_old = minor > 0 && Release::new(0, minor).is_too_old();
+            assert_eq!((rejected.is_some(), screen.is_rejected()), (is_too_old, is_too_old));
+            assert_eq!(&passed, if is_too_old { &hello } else { &all });
+            assert_eq!(screen.pass(ping(minor)).0.is_empty(), is_too_old);
         }
     }
 
@@ -214,7 +151,7 @@ mod tests {
             let mut passed: Vec<u8> =
                 bytes.chunks(size).flat_map(|piece| screen.pass(piece.to_vec()).0).collect();
             if !screen.is_rejected() {
-                passed.extend(screen.admit());
+                passed.extend(screen.held());
                 prop_assert_eq!(passed, bytes);
             }
         }

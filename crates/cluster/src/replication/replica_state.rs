@@ -14,9 +14,7 @@ pub struct Capabilities {
     pub eof: bool,
     /// It understands `+CONTINUE <id>`.
     pub psync2: bool,
-    /// It knows the second merge rules of regions.
-    pub second_region_rules: bool,
-    /// It knows the third ones too.
+    /// It knows the third merge rules of regions.
     pub third_region_rules: bool,
     /// It knows `local` prefixes of regions, and changes of prefixes.
     pub new_region_prefixes: bool,
@@ -182,12 +180,6 @@ impl ReplicaState {
         Ok(Answer::Ok)
     }
 
-    /// Whether it is known to be outside the window of rolling upgrades. The handshake tells only 0.1 from 0.5.
-    #[must_use]
-    pub fn is_too_old(&self) -> bool {
-        self.is_larder && !self.capabilities.second_region_rules && !self.snapshot_only
-    }
-
     fn option(&mut self, now: Millis, name: &[u8], value: &[u8]) -> Result<Answer, String> {
         const NOT_A_NUMBER: &str = "ERR value is not an integer or out of range";
         let number = || number::parse_u64(value).ok_or_else(|| NOT_A_NUMBER.to_owned());
@@ -207,7 +199,6 @@ impl ReplicaState {
             }
             b"capa" if value.eq_ignore_ascii_case(b"eof") => self.capabilities.eof = true,
             b"capa" if value.eq_ignore_ascii_case(b"psync2") => self.capabilities.psync2 = true,
-            b"capa" if value == b"region-rules-2" => self.capabilities.second_region_rules = true,
             b"capa" if value == b"region-rules-3" => self.capabilities.third_region_rules = true,
             b"capa" if value == b"region-prefixes-2" => {
                 self.capabilities.new_region_prefixes = true

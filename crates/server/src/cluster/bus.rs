@@ -15,6 +15,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use larder_base::time::Millis;
+use larder_cluster::NodeId;
 use larder_cluster::bus::Screen;
 use larder_cluster::membership::{
     Action, Command, Core, Event, Frame, Lane, LinkId, LogLevel, SendQueue,
@@ -26,7 +27,6 @@ use larder_net::{
 use larder_protocol::reply::Reply;
 use parking_lot::Mutex;
 
-use self::screening::Screening;
 use super::conf_file::ConfFile;
 use super::disk::{hold_pops, release_replies};
 use super::host::ClusterHost;
@@ -68,7 +68,8 @@ pub struct Bus {
     tokens: HashMap<LinkId, u64>,
     next_token: u64,
     resolver: Resolver,
-    screening: Screening,
+    /// The nodes that the log has named as too old.
+    rejected: HashSet<NodeId>,
     saver: JoinHandle<ConfFile>,
     /// The bus waits for nodes.conf, and only answers pings.
     is_saving: bool,
@@ -152,7 +153,6 @@ impl Bus {
     }
 
     fn serve_links(&mut self, happened: &mut Vec<larder_net::Event>) {
-        self.take_releases();
         for event in happened.drain(..) {
             let token = event.token.0;
             if token < LISTENERS_MAX {
@@ -195,7 +195,7 @@ impl Bus {
             self.flush(token);
         }
         let Some(link) = self.links.get_mut(&token) else { return };
-        if !link.may_send(&frame) {
+        if link.screen.is_rejected() {
             return;
         }
         if link.queue.push(frame).is_err() {
@@ -514,7 +514,6 @@ impl Bus {
             watches,
             attempt,
             screen: Screen::default(),
-            has_greeted: false,
         };
         self.links.insert(token, link);
         self.tokens.insert(id, token);

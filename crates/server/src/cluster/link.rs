@@ -24,8 +24,6 @@ pub(super) struct Link {
     pub(super) attempt: Option<Attempt>,
     /// The check of the peer's release.
     pub(super) screen: Screen,
-    /// This node has opened it, and has sent a message before any came.
-    pub(super) has_greeted: bool,
 }
 
 /// What a connection takes without anything to send.

@@ -1,7 +1,6 @@
 //! The commands of replication: REPLICAOF, ROLE, FAILOVER, WAIT for people and tools; PSYNC, SYNC and REPLCONF for
 //! replicas. What they set going, `replication` knows.
 
-use larder_base::release;
 use larder_cluster::membership::NotReady;
 use larder_cluster::replication::{Answer, ReplicaState, SyncRequest};
 use larder_commands::rules::{Merge, Rules, Special};
@@ -293,13 +292,6 @@ fn psync(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
             "A replica that is not Larder",
             cure,
         )?;
-    }
-    if let Some(state) = state.filter(|state| state.is_too_old()) {
-        // Such a replica tries again every second.
-        static LOGGED: std::sync::Once = std::sync::Once::new();
-        let subject = format!("A replica with the port {} is rejected. It", state.port);
-        LOGGED.call_once(|| crate::system::log::warning(&release::refusal(&subject)));
-        return Err(CommandError::new(release::refusal("ERR This replica")));
     }
     state.map_or(Ok(()), |state| crate::regions::rules::check_replica(&server.node, state))?;
     if !is_backup && server.cluster.is_recovering() {

@@ -2,12 +2,11 @@
 
 use larder_cluster::layout::Address;
 use larder_net::TlsConfig;
+use larder_regions::Member;
 use larder_regions::link::LinkError;
-use larder_regions::{Member, Settings};
 use larder_remote::Connection;
 
 use crate::config::Config;
-use crate::system::{dialing, peer_release};
 
 /// Adds TLS to a new connection, if links use it.
 pub(super) fn secure(
@@ -40,26 +39,4 @@ pub(super) fn login(config: &Config) -> (&str, &str) {
         password => (&config.region_user, password),
     };
     (user.as_deref().unwrap_or("default"), password)
-}
-
-/// Whether the server at an address is that region of the group, and reports a release outside the window of rolling upgrades.
-pub fn is_too_old(
-    config: &Config,
-    tls: Option<&TlsConfig>,
-    group: u64,
-    region: &Member,
-    address: &str,
-) -> bool {
-    let ask = || {
-        let source = config.bind_source_addr.as_deref();
-        let connection = dialing::open(&address.parse().ok()?, source, peer_release::PATIENCE);
-        let mut connection = secure(config, tls, region, connection.ok()?).ok()?;
-        let (user, password) = login(config);
-        peer_release::log_in(&mut connection, user, password);
-        peer_release::reported(&mut connection).filter(|it| it.is_too_old())?;
-        // The address may belong to another server by now.
-        let settings: Settings = connection.text(&["REGION", "SETTINGS"]).ok()?.parse().ok()?;
-        Some(settings.group == group && settings.own_name == region.name)
-    };
-    ask().unwrap_or(false)
 }

@@ -1,7 +1,6 @@
 //! The thread `region-dial`, one for each other region. It finds the primaries whose slots overlap this server's, and starts
 //! a link to each. On a replica it only keeps the list of that region's servers fresh, for the time after a failover.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::ToSocketAddrs;
@@ -10,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use larder_base::release;
 use larder_base::sort::CompactSort;
 use larder_cluster::layout::Address;
 use larder_net::Stream;
@@ -25,8 +23,7 @@ use super::outgoing::{self, Session};
 use super::wire::{HANDSHAKE, Wire, lost};
 use super::{access, rules, time};
 use crate::system::clock::{Instant, uptime_ms};
-use crate::system::log::warning;
-use crate::system::{dialing, peer_release, threads};
+use crate::system::{dialing, threads};
 
 const TICK: Duration = Duration::from_millis(50);
 /// The longest pause between two attempts.
@@ -49,10 +46,6 @@ struct Dialer<'s> {
     links: BTreeMap<u64, Link>,
     /// The sessions of links that have ended and can resume.
     parked: BTreeMap<u64, Session>,
-    /// The other region has refused INFO. Each further attempt would add to its ACL LOG.
-    hides_release: bool,
-    /// The log has named a server of the other region as too old.
-    has_logged_rejection: Cell<bool>,
 }
 
 struct Link {
@@ -63,14 +56,7 @@ struct Link {
 
 /// Runs until the region is dropped or the server shuts down.
 pub fn run(server: &Arc<dyn RegionHost>, peer: &Arc<Peer>) {
-    let mut dialer = Dialer {
-        server,
-        peer,
-        links: BTreeMap::new(),
-        parked: BTreeMap::new(),
-        hides_release: false,
-        has_logged_rejection: Cell::new(false),
-    };
+    let mut dialer = Dialer { server, peer, links: BTreeMap::new(), parked: BTreeMap::new() };
     let (mut dialed, mut pause) = (None::<Instant>, TICK);
     let (begun, mut next_survey) = (Instant::now(), Instant::now());
     while !server.node().is_stopping() && !peer.is_dropped.load(Ordering::Acquire) {
@@ -249,11 +235,6 @@ impl Dialer<'_> {
             }
         }
         let answer = call(connection, &["REGION", "LINK", Announcement::QUESTION])?;
-        // Larder 0.1 takes the question for a version of the link protocol.
-        if matches!(&answer, Value::Error(text) if text.starts_with(b"ERR this server speaks version"))
-        {
-            return Err(self.reject(connection));
-        }
         let text = answer.as_bytes().filter(|_| !answer.is_error()).map(String::from_utf8_lossy);
         Ok(text.and_then(|text| text.parse().ok()))
     }
@@ -266,15 +247,6 @@ impl Dialer<'_> {
             answer.as_ref().filter(|it| rules::is_from(server.engine(), self.peer, it))
         {
             rules::start(server, answer.in_force)?;
-        }
-        // The releases 0.2 to 0.5 make the same announcement.
-        let is_unclear =
-            answer.as_ref().is_some_and(|it| it.ready_for.max(it.in_force) == Rules::Second);
-        if is_unclear && !self.hides_release {
-            match peer_release::reported(&mut connection) {
-                Some(release) if release.is_too_old() => return Err(self.reject(&connection)),
-                found => self.hides_release = found.is_none(),
-            }
         }
         let Some(text) = ask(&mut connection, &["REGION", "LINK", PROTOCOL])? else {
             let answer =
@@ -297,16 +269,6 @@ impl Dialer<'_> {
             }
             _ => text,
         }))
-    }
-
-    /// The error for a server that is outside the window of rolling upgrades.
-    fn reject(&self, connection: &Connection) -> LinkError {
-        if !self.has_logged_rejection.replace(true) {
-            let name = &self.peer.member.name;
-            let subject = format!("The region {name} at {} is rejected. It", connection.address());
-            warning(&release::refusal(&subject));
-        }
-        LinkError(release::refusal("it"))
     }
 
     fn greet(&self, stream: &Stream, incarnation: u64) -> Result<Welcome, LinkError> {

@@ -31,7 +31,6 @@ mod time;
 mod timekeeper;
 mod wire;
 
-pub use self::access::is_too_old;
 pub use self::claim::begin;
 pub use self::file::save;
 pub use self::setup::tick;

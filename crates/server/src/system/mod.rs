@@ -12,7 +12,6 @@ pub mod io_uring;
 pub mod log;
 pub mod memory_limit;
 pub mod oom_score;
-pub mod peer_release;
 pub mod resident;
 pub mod supervisor;
 pub mod thread_priority;

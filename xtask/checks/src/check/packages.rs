@@ -24,7 +24,7 @@ pub struct ImageArgs {
 
 #[derive(clap::Args)]
 pub struct SystemdArgs {
-    /// A program of release 0.5 that is already built.
+    /// A program of the previous release that is already built.
     #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute, env = "LARDER_UPGRADE_FROM")]
     from: Option<String>,
     /// The scenarios to run; all by default.
@@ -68,7 +68,7 @@ pub fn run_published() -> Result<()> {
 
 /// Installs, upgrades and purges the packages.
 pub fn run_systemd(args: &SystemdArgs) -> Result<()> {
-    let commit = upgrade::Release::V0_5.commit();
+    let commit = upgrade::PREVIOUS_COMMIT;
     let old = args.from.clone().map_or_else(|| upgrade::build_release(commit), Ok)?;
     // This may fetch the machines' system, for which the script's own network has no route.
     let machines = foreign::root().join("tests/containers/machines.py");

@@ -1,18 +1,17 @@
-//! `cargo xtask check upgrade`: a cluster, a no-loss cluster, two regions and the recommended set-up of an earlier release are upgraded
-//! node by node while checking clients write, and then go back. A release outside the window takes the way in [`together`].
+//! `cargo xtask check upgrade`: a cluster, a no-loss cluster, two regions and the recommended set-up of the previous release are upgraded
+//! node by node while checking clients write, and then go back.
 //! Every handover is planned, so no mode may lose or double an acknowledged write.
 
 mod features;
 mod load;
 mod recommended;
 mod site;
-mod together;
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use larder_base::release;
+use larder_base::release::Release;
 use larder_checks::{Subject, is_chosen, servers};
 
 use crate::foreign;
@@ -20,50 +19,8 @@ use features::Features;
 use load::Load;
 use site::Site;
 
-/// The earlier releases.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub enum Release {
-    #[value(name = "0.1")]
-    V0_1,
-    #[value(name = "0.2")]
-    V0_2,
-    #[value(name = "0.3")]
-    V0_3,
-    #[value(name = "0.4")]
-    V0_4,
-    #[value(name = "0.5")]
-    V0_5,
-    #[value(name = "0.6")]
-    V0_6,
-}
-
-impl Release {
-    fn version(self) -> &'static str {
-        match self {
-            Release::V0_1 => "0.1",
-            Release::V0_2 => "0.2",
-            Release::V0_3 => "0.3",
-            Release::V0_4 => "0.4",
-            Release::V0_5 => "0.5",
-            Release::V0_6 => "0.6",
-        }
-    }
-
-    fn is_too_old(self) -> bool {
-        release::Release::parse(self.version()).is_some_and(release::Release::is_too_old)
-    }
-
-    pub fn commit(self) -> &'static str {
-        match self {
-            Release::V0_1 => "0a3d442bfdd44b55171f23c92733c19ca3e738c8",
-            Release::V0_2 => "f8d9da3759609fd3bfdef37269c856c9126e97f6",
-            Release::V0_3 => "6ad5efd6660ce935287f2ad9d3a9452fd2eb67be",
-            Release::V0_4 => "5a5a4edd75b505d25b0d17334eafd710432db588",
-            Release::V0_5 => "f36c3bcf3cdf0129351dbb6e71d90863154b98c3",
-            Release::V0_6 => "e5b0adce121500ae2926051f28f03007e172ab28",
-        }
-    }
-}
+/// The commit of [`Release::OLDEST_PEER`].
+pub const PREVIOUS_COMMIT: &str = "7301cb5a3b1f88776bf7cbc8b801b4c2ece9e2f2";
 
 /// Starts a deployment with a program.
 type Start = fn(&str) -> Result<Vec<Site>>;
@@ -74,17 +31,14 @@ const DEPLOYMENTS: [(&str, Start); 3] = [
     ("regions", regions),
 ];
 
-/// The deployment on the files of `larder init`, which came with 0.5.
+/// The deployment on the files of `larder init`.
 const PROFILE: &str = "profile";
 
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     subject: Subject,
-    /// The release to start from, which is built from the Git history once.
-    #[arg(long, default_value = "0.6")]
-    release: Release,
-    /// A program of that release that is already built.
+    /// A program of the previous release. By default, it is built from the Git history once.
     #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute, env = "LARDER_UPGRADE_FROM")]
     from: Option<String>,
     /// Only builds that release.
@@ -98,27 +52,22 @@ pub struct Args {
 /// Upgrades the deployments that the arguments name, or all.
 pub fn run(args: &Args) -> Result<()> {
     let new = args.subject.tested();
-    let old = args.from.clone().map_or_else(|| build_release(args.release.commit()), Ok)?;
+    let old = args.from.clone().map_or_else(|| build_release(PREVIOUS_COMMIT), Ok)?;
     let version = Command::new(&old).arg("--version").output().with_context(|| old.clone())?.stdout;
-    let (version, wanted) = (String::from_utf8_lossy(&version), args.release.version());
+    let (version, wanted) = (String::from_utf8_lossy(&version), Release::OLDEST_PEER);
     ensure!(
         version.split([' ', '=']).any(|word| word.starts_with(&format!("{wanted}."))),
-        "{old} is {}, not {wanted}: name its release with --release",
+        "{old} is {}, not {wanted}",
         version.trim()
     );
     if args.build_only {
         return Ok(());
     }
     for (name, start) in DEPLOYMENTS.iter().filter(|(name, _)| is_chosen(&args.deployments, name)) {
-        let summary = start(&old).and_then(|mut sites| match args.release.is_too_old() {
-            true => together::upgrade(&mut sites, args.release, &old, &new),
-            false => upgrade(&mut sites, &old, &new),
-        });
+        let summary = start(&old).and_then(|mut sites| upgrade(&mut sites, &old, &new));
         println!("{name}: {}", summary.with_context(|| format!("upgrading: {name}"))?);
     }
-    if args.release < Release::V0_5 {
-        ensure!(!args.deployments.iter().any(|it| it == PROFILE), "{wanted} has no `larder init`");
-    } else if is_chosen(&args.deployments, PROFILE) {
+    if is_chosen(&args.deployments, PROFILE) {
         let summary = recommended::upgrade(&old, &new).context("upgrading: profile")?;
         println!("{PROFILE}: {summary}");
     }
@@ -145,17 +94,9 @@ fn upgrade(sites: &mut [Site], old: &str, new: &str) -> Result<String> {
     let mut load = Load::new(sites)?;
     let features = sites.iter().map(|site| Features::create(site, old));
     let mut features = features.collect::<Result<Vec<_>>>()?;
-    // A group of regions starts newer merge rules once all its nodes know them, and then has no way back.
-    let programs: &[&str] = if sites.len() == 1 { &[new, old] } else { &[new] };
-    let add_prefix = format!("geo change-prefixes {} --local i:lock: --yes", sites[0].address());
-    if sites.len() > 1 {
-        let refusal = site::tool(new, &add_prefix).err().map(|it| format!("{it:#}"));
-        let is_named = refusal.as_ref().is_some_and(|it| it.contains("local prefix i:lock:*"));
-        ensure!(is_named, "old regions do not refuse a local prefix by name: {refusal:?}");
-    }
     load.run_during(|progress| {
         progress.wait()?;
-        for program in programs {
+        for program in [new, old] {
             for (site, features) in sites.iter_mut().zip(&mut features) {
                 let mut after_step = |site: &Site| {
                     progress.wait()?;
@@ -174,8 +115,7 @@ fn upgrade(sites: &mut [Site], old: &str, new: &str) -> Result<String> {
         Ok(())
     })?;
     if sites.len() > 1 {
-        wait_for_links(new, sites)?;
-        site::tool(new, &add_prefix)?;
+        wait_for_links(old, sites)?;
     }
     // This comes first, because the PFCOUNT that follows caches its count in a shared key on the primary only.
     sites.iter().try_for_each(|site| servers::eventually(|| site.compare_copies()))?;

@@ -14,7 +14,6 @@ use larder_config::Config;
 use larder_engine::restrictions::Restriction;
 use larder_net::{Interest, Listener, Mailbox, Reactor, Token};
 
-use super::screening::Screening;
 use super::{Bus, LISTENERS_MAX};
 use crate::cluster::conf_file::ConfFile;
 use crate::cluster::host::ClusterHost;
@@ -135,7 +134,7 @@ impl Bus {
             server: Arc::clone(server),
             is_voter: false,
             resolver: Resolver::new(reactor.waker()),
-            screening: Screening::new(reactor.waker()),
+            rejected: HashSet::new(),
             reactor,
             listeners,
             links: HashMap::new(),

@@ -1,4 +1,4 @@
-//! What release 0.2 has added: settings with users and options, JSON documents, Bloom filters and search indexes. The
+//! Settings with users and options, JSON documents, Bloom filters and search indexes. The
 //! old release creates them. After each step of the upgrade they must work on every node, and are then changed again.
 
 use anyhow::{Context, Result, ensure};

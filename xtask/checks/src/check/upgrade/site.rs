@@ -14,7 +14,7 @@ pub struct Site {
     pub nodes: Vec<Server>,
     /// The files of the nodes, which outlast their processes.
     folder: Folder,
-    pub is_cluster: bool,
+    is_cluster: bool,
     is_no_loss: bool,
 }
 
@@ -83,49 +83,18 @@ impl Site {
 
     /// Shuts a replica down, and starts another program on its files.
     pub fn restart(&mut self, replica: usize, program: &str, primary: usize) -> Result<()> {
-        self.stop(replica)?;
-        self.start(replica, program, Some(primary))?;
-        self.wait_until_whole()
-    }
-
-    /// Shuts a node down.
-    pub fn stop(&mut self, node: usize) -> Result<()> {
-        self.nodes[node].signal("-TERM")?;
-        self.wait_for_exit(node)
-    }
-
-    fn wait_for_exit(&mut self, node: usize) -> Result<()> {
-        let node = &mut self.nodes[node];
+        let mut setup = self.setup(program, self.nodes[replica].port);
+        if !self.is_cluster {
+            setup =
+                setup.args(&["--replicaof", "127.0.0.1", &self.nodes[primary].port.to_string()]);
+        }
+        let mut node = self.nodes.remove(replica);
+        node.signal("-TERM")?;
         let status = node.wait()?;
-        ensure!(status.success(), "a shutdown ends with {status} on {}", end_of_log(node, 10));
-        Ok(())
-    }
-
-    /// Shuts all nodes down with equal data: a cluster with the tool `program`, and otherwise the primary first.
-    pub fn stop_all(&mut self, program: &str) -> Result<()> {
-        if self.is_cluster {
-            tool(program, &format!("cluster shutdown --yes {}", self.address()))?;
-            return (0..self.nodes.len()).try_for_each(|node| self.wait_for_exit(node));
-        }
-        let mut nodes = self.shards()?.into_iter().flat_map(<[usize; 2]>::from);
-        nodes.try_for_each(|node| self.stop(node))
-    }
-
-    /// A program on the files of a node. `primary` is needed only outside a cluster.
-    pub fn setup_of(&self, node: usize, program: &str, primary: Option<usize>) -> Setup {
-        let setup = self.setup(program, self.nodes[node].port);
-        match primary.filter(|_| !self.is_cluster).map(|it| self.nodes[it].port.to_string()) {
-            Some(port) => setup.args(&["--replicaof", "127.0.0.1", &port]),
-            None => setup,
-        }
-    }
-
-    /// Starts a program on the files of a stopped node.
-    pub fn start(&mut self, node: usize, program: &str, primary: Option<usize>) -> Result<()> {
-        let setup = self.setup_of(node, program, primary);
-        drop(self.nodes.remove(node));
-        self.nodes.insert(node, setup.try_start()?);
-        Ok(())
+        ensure!(status.success(), "a shutdown ends with {status} on {}", end_of_log(&node, 10));
+        drop(node);
+        self.nodes.insert(replica, setup.try_start()?);
+        self.wait_until_whole()
     }
 
     /// Makes a replica the primary by a planned failover.
