@@ -148,10 +148,11 @@ monitoring:
   enabled: false
   labels: {}
 
-# Closes the cluster bus, which has no password, to other pods.
+# Closes the cluster bus to other pods, and all other ports to other namespaces.
 networkPolicy:
   enabled: true
-  # The peers that may reach the client ports and /metrics. Empty: all, even in a namespace that denies by default.
+  # The peers that may reach the client ports and /metrics. Empty: the pods of this namespace. A list replaces that default:
+  #   [{podSelector: {}}, {namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
   from: []
 
 # The pods of `larder cluster apply`, the watch, backups and `helm test`.

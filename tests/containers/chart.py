@@ -24,7 +24,7 @@ import yaml
 from control_plane import CORE, NAMESPACE, ControlPlane, Object
 from kubelet import ZONES, Kubelet, Pod
 from name_server import serve_names
-from release import CHART, Checker, Release
+from release import CHART, OWN_SECRETS, Checker, Release
 from sandbox import Sandbox, ip, until
 
 MAIN_THREAD = threading.get_ident()
@@ -84,7 +84,7 @@ def check_values(cache: Release) -> None:
         assert phrase in cache.helm(cache.values | values, succeeds=False)
     # These need services that the sandbox lacks, so the API server only validates them.
     store = "backup.to=s3://b/p,restoreFrom=s3://b/p,backup.envSecret=keys,backup.caConfigMap=ca"
-    text = cache.plane.helm("template", "other", CHART, f"--set={store},tls.secret=tls,tls.issuerRef.name=ca")
+    text = cache.plane.helm("template", "other", CHART, OWN_SECRETS, f"--set={store},tls.secret=tls,tls.issuerRef.name=ca")
     objects = {one["kind"]: one for one in yaml.safe_load_all(text) if one and one["metadata"]["name"] != "other-watch"}
     assert objects["Certificate"]["spec"]["secretName"] == "tls"
     for kind in ["Deployment", "CronJob"]:

@@ -78,7 +78,8 @@ def keep_names_with(plane: ControlPlane, version: int) -> None:
         return sorted(one for one in found if not one[1].endswith(("-watch", "-label")))
 
     def rendered(chart: str, values: Object) -> list[tuple[str, str, Object]]:
-        return identities(plane.helm("template", "site", parent_of(plane, chart, values), version=version))
+        secrets = [f"--set={one}.auth.existingSecret=login,{one}.nodes.existingSecret=nodes" for one in values]
+        return identities(plane.helm("template", "site", parent_of(plane, chart, values), *secrets, version=version))
 
     old = old_chart(plane)
     for alias in ["larder", "pages"]:

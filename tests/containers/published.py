@@ -97,7 +97,8 @@ def main(path: str) -> None:
         for name in "larder", "larder-tools":
             assert output("dpkg-deb", "--field", release / f"{name}_{version}_{architecture}.deb", "Architecture").strip() == architecture
     images(release, version, architectures, parameters["source"])
-    assert f"{parameters['image'] or 'larder'}:{version}" in output("helm", "template", release / f"larder-{version}.tgz")
+    secrets = "--set=auth.existingSecret=login,nodes.existingSecret=nodes"
+    assert f"{parameters['image'] or 'larder'}:{version}" in output("helm", "template", release / f"larder-{version}.tgz", secrets)
     assert "larder_cache/__init__.py" in zipfile.ZipFile(one(release, "larder_cache-*.whl")).namelist()
     ip("link set lo up")
     with tempfile.TemporaryDirectory(prefix="larder-published-") as name:

@@ -18,6 +18,8 @@ from redis.retry import Retry
 from sandbox import PACKAGING, until
 
 CHART = str(PACKAGING / "helm")
+# `helm template` cannot keep generated passwords, so the chart refuses it without these.
+OWN_SECRETS = "--set=auth.existingSecret=login,nodes.existingSecret=nodes"
 FILLER_BYTES = 16000
 
 

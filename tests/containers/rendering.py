@@ -6,7 +6,7 @@ from pathlib import Path
 import yaml
 from control_plane import NAMESPACE, ControlPlane, Object
 from kubelet import Kubelet
-from release import CHART
+from release import CHART, OWN_SECRETS
 
 USUAL: Object = {
     "fullnameOverride": "store",
@@ -57,13 +57,22 @@ WRONG: list[tuple[Object, str]] = [
     ({"tier": {"enabled": True}}, "needs 101Gi"),
     ({"haproxy": {"enabled": True}, "image": {"tag": "0.4.0"}}, "needs Larder 0.5"),
     ({"noLoss": True, "persistence": {"enabled": False}}, "noLoss needs"),
+    ({"service": {"type": "NodePort"}}, "Name them in networkPolicy.from"),
 ]
 
 
 def render(plane: ControlPlane, values: Object, *words: str, succeeds: bool = True) -> str:
     file = plane.folder / "rendered-values.json"
     file.write_text(json.dumps(values))
-    return plane.helm("template", "other", CHART, f"--values={file}", *words, succeeds=succeeds)
+    return plane.helm("template", "other", CHART, f"--values={file}", OWN_SECRETS, *words, succeeds=succeeds)
+
+
+def check_policies(text: str) -> None:
+    """By default, each rule admits only pods of the release's namespace."""
+    policies = [one for one in yaml.safe_load_all(text) if one and one["kind"] == "NetworkPolicy"]
+    rules = [rule for policy in policies for rule in policy["spec"]["ingress"]]
+    assert len(policies) == 2 and all({key for peer in rule["from"] for key in peer} == {"podSelector"} for rule in rules)
+    assert all({"podSelector": {}} in policy["spec"]["ingress"][0]["from"] for policy in policies)
 
 
 def check(kubelet: Kubelet) -> None:
@@ -76,6 +85,10 @@ def check(kubelet: Kubelet) -> None:
     render(plane, {"tier": {"enabled": True}}, "--is-upgrade")
     render(plane, {"tier": {"enabled": True}, "options": {"appendonly": False, "save": ""}})
     assert "needs 9Gi" in plane.helm("install", "other", CHART, "--set=nodes.resources.limits.memory=4Gi", succeeds=False)
+
+    for secrets in [[], ["--set=auth.existingSecret=login"], ["--set=nodes.existingSecret=nodes"]]:
+        assert "replace the generated passwords" in plane.helm("template", "other", CHART, *secrets, succeeds=False)
+    check_policies(render(plane, {"haproxy": {"enabled": True}}))
 
     text = render(plane, USUAL)
     assert text == render(plane, USUAL) and "keepOptions" in text

@@ -43,6 +43,11 @@ Without a look-up, that is assumed wherever 0.3 could be installed. Two copies o
 {{ if dig "enabled" true .Values.auth }}true{{ end }}
 {{- end }}
 
+{{/* The peers that may reach the client ports. A rule without peers would admit everybody. */}}
+{{- define "larder.clients" -}}
+{{ .Values.networkPolicy.from | default (list (dict "podSelector" dict)) | toYaml }}
+{{- end }}
+
 {{- define "larder.hasProxy" -}}
 {{ if dig "enabled" false (default dict .Values.haproxy) }}true{{ end }}
 {{- end }}

@@ -191,9 +191,7 @@ spec:
         {{- range $ports }}
         - port: {{ . }}
         {{- end }}
-      {{- with .Values.networkPolicy.from }}
-      from: {{ toJson . }}
-      {{- end }}
+      from: {{- include "larder.clients" . | nindent 8 }}
     - ports:
         - port: 8080
       from:

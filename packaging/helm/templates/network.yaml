@@ -54,14 +54,12 @@ spec:
         {{- range $ports }}
         - port: {{ . }}
         {{- end }}
-      {{- with .Values.networkPolicy.from }}
       from:
-        {{- toYaml . | nindent 8 }}
+        {{- include "larder.clients" . | nindent 8 }}
         {{- range list "node" "apply" "backup" "test" "haproxy" "watch" }}
         - podSelector:
             matchLabels: {{- include "larder.labels" (list $ .) | nindent 14 }}
         {{- end }}
-      {{- end }}
     - from:
         - podSelector:
             matchLabels: {{- $labels | nindent 14 }}

@@ -75,3 +75,9 @@
 {{- fail "A pod is not ready, and in the first upgrade from 0.3 Kubernetes would stop a second one. Wait for it, or set nodes.rollingUpdate for this upgrade. Then run helm upgrade once more, which hands restarts over to apply." }}
 {{- end }}
 {{- end }}
+{{- if and .Values.networkPolicy.enabled (not .Values.networkPolicy.from) (has (dig "type" "" (default dict .Values.service)) (list "LoadBalancer" "NodePort")) }}
+{{- fail "service.type asks for clients from outside, but the NetworkPolicy admits only this namespace. Name them in networkPolicy.from." }}
+{{- end }}
+{{- if and (not $isLive) (or (not .Values.nodes.existingSecret) (and (include "larder.hasPassword" .) (not .Values.auth.existingSecret))) }}
+{{- fail "This rendering cannot see the cluster, as under Argo CD or helm template, so it would replace the generated passwords each time. Create the Secrets yourself, and name them in nodes.existingSecret and auth.existingSecret. To preview a release of Helm, use --dry-run=server." }}
+{{- end }}

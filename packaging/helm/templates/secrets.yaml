@@ -11,10 +11,8 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
 {{- if not $present }}
-    {{- if include "larder.seesCluster" . }}
     # A hook is no part of a revision, so no rollback brings this password back.
     helm.sh/hook: pre-install,pre-upgrade
-    {{- end }}
 data:
   password: {{ randAlphaNum 32 | b64enc | quote }}
 {{- else }}
