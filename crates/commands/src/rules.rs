@@ -550,4 +550,6 @@ pub enum Special {
     Help,
     /// Reads or changes the whole selected database and nothing else, so in an unsharded one only the home shard gets it.
     WholeDatabase,
+    /// A control command that lists the names of keys. Read from the subcommand's row.
+    NamesKeys,
 }

@@ -90,6 +90,7 @@ mod request_paths;
 mod restart_snapshot;
 mod restarts;
 mod restored_settings;
+mod revocation;
 mod script_memory;
 mod scripts;
 mod search;

@@ -8,6 +8,7 @@ use larder_store::DbIndex;
 
 use super::operator;
 use crate::client::session::{PortRole, ReplyMode, Standing, Via};
+use crate::dispatch::listings;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::dispatch::{limits, rights};
 use crate::pubsub::{Address, Space};
@@ -165,6 +166,13 @@ fn authenticate(
     if let Some(user) = server.users.log_in(user, password) {
         limits::log_in(server, call.session, user)?;
         operator::review(server, call.session);
+        // What the former user began must not outlive that user's rights.
+        if !super::user_changes::may_go_on_listening(server, call.session) {
+            call.session.close();
+        } else if call.session.modes.monitor {
+            let who = Address { worker: call.runner.worker, token: call.token };
+            server.node.monitors.add(who, listings::redactor(server, call.session));
+        }
         return Ok(());
     }
     rights::note_wrong_password(server, call.client(), command, user, now);

@@ -27,7 +27,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
         summary: "Estimates the hottest keys, the largest keys, and the load of the slots.",
         usage: "[SAMPLE keys events]",
         ..Command::control(Group::Server)
-            .with(Rules::LOCAL.and(Special::Reveals).stands_for(&["scan"]))
+            .with(Rules::LOCAL.and(Special::NamesKeys).and(Special::Reveals).stands_for(&["scan"]))
     },
     key_stats,
 )];

@@ -11,6 +11,7 @@ use larder_store::DbIndex;
 
 use crate::client::session::Session;
 use crate::config::Config;
+use crate::dispatch::listings;
 use crate::dispatch::runner::Call;
 use crate::node::Node;
 use crate::node::client_slots::Others;
@@ -19,14 +20,15 @@ use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::{Address, Space};
 use crate::request::Request;
 use crate::server::{Server, leaving};
+use crate::tracking::Mode;
 
-/// Lets these users hold from now on. Connections of a user who is no more are closed, and those that listen to a channel which
+/// Lets these users hold from now on. Connections of a user who is no more are closed, and those that listen to what
 /// their user may not hear any more; a command that waits for keys which its user may not use any more ends with an error. Only in the exclusive section.
 pub fn enact(call: &mut Call<'_, '_, '_>, users: Users) {
     let server = call.runner.server;
     let users = Arc::new(users);
     enact_for(server, call.others.as_deref_mut(), &users, |_| false);
-    if !refresh(&server.node, &users, call.session) {
+    if !refresh(server, &users, call.session) {
         // It reads the reply first.
         call.session.close();
     }
@@ -52,9 +54,7 @@ pub fn enact_for(
                 else {
                     continue;
                 };
-                if !is_outdated(&client.session)
-                    && refresh(&server.node, users, &mut client.session)
-                {
+                if !is_outdated(&client.session) && refresh(server, users, &mut client.session) {
                     client.session.login.authenticated |= open;
                 } else {
                     leaving::dismiss(server, Address { worker, token }, client);
@@ -99,7 +99,7 @@ pub fn set_default_password(call: &mut Call<'_, '_, '_>, config: &Config) {
 }
 
 /// Gives a connection its user as it is now; false if it has to go.
-fn refresh(node: &Node, users: &Users, session: &mut Session) -> bool {
+fn refresh(server: &Server, users: &Users, session: &mut Session) -> bool {
     let Some(old) = &session.login.user else { return true };
     let Some(user) = users.find(old.name()) else { return false };
     if Arc::ptr_eq(old, user) {
@@ -109,11 +109,36 @@ fn refresh(node: &Node, users: &Users, session: &mut Session) -> bool {
     if user.is_unlimited() {
         return true;
     }
-    end_wait(node, session, user);
-    let spaces = [Space::Channel, Space::Pattern, Space::Shard];
-    spaces.iter().zip(&session.subscriptions).all(|(space, names)| {
-        names.iter().all(|name| user.allows_channel(name, matches!(space, Space::Pattern)))
-    })
+    end_wait(&server.node, session, user);
+    may_go_on_listening(server, session)
+}
+
+/// Whether the session's user could begin all that the session receives unasked: messages, invalidations and MONITOR.
+pub fn may_go_on_listening(server: &Server, session: &Session) -> bool {
+    let Some(user) = session.login.user.as_ref().filter(|_| session.login.is_limited) else {
+        return true;
+    };
+    let may_run = |command| server.users.may_run_any(user, &[command]);
+    let spaces = [
+        (Space::Channel, "subscribe"),
+        (Space::Pattern, "psubscribe"),
+        (Space::Shard, "ssubscribe"),
+    ];
+    let may_subscribe =
+        spaces.into_iter().zip(&session.subscriptions).all(|((space, command), names)| {
+            names.is_empty()
+                || may_run(command)
+                    && names.iter().all(|name| user.allows_channel(name, space == Space::Pattern))
+        });
+    let may_track = session.tracker.as_ref().is_none_or(|tracker| {
+        may_run("client|tracking")
+            && (tracker.mode != Mode::Broadcast
+                || listings::may_broadcast(server, session, tracker.prefixes.all()))
+    });
+    // The channels of the Sentinel port may be open to everybody.
+    (may_subscribe || session.login.is_optional)
+        && may_track
+        && (!session.modes.monitor || may_run("monitor"))
 }
 
 /// Ends the wait of a command that the user may not run any more.

@@ -1,9 +1,12 @@
-//! What `acl-filter-listings` hides from a user. ACL rules cover only the keys and channels that a request names.
+//! What `acl-filter-listings` hides from a user, and when no key is listed at all. ACL rules cover only the keys and channels that a request names.
 
 use std::sync::Arc;
 
 use larder_acl::User;
+use larder_cluster::routing::{ClusterState, DownReason};
+use larder_commands::rules::Special;
 use larder_commands::{Flags, KeyFilter};
+use larder_settings::Standing;
 
 use crate::client::session::Session;
 use crate::request::Request;
@@ -31,6 +34,32 @@ pub fn key_filter(server: &Server, session: &Session) -> Option<KeyFilter> {
 pub fn filter_for(server: &Server, session: &Session, request: &Request<'_>) -> Option<KeyFilter> {
     let lists = request.entry.command.flags.has(Flags::WHOLE_KEYSPACE);
     if lists { key_filter(server, session) } else { None }
+}
+
+/// Whether the session may track these prefixes. A broadcast names every changed key under them, so it is a listing.
+pub fn may_broadcast(server: &Server, session: &Session, prefixes: &[Vec<u8>]) -> bool {
+    confined_user(server, session).is_none_or(|user| match prefixes {
+        [] => user.reads_prefix(b""),
+        prefixes => prefixes.iter().all(|prefix| user.reads_prefix(prefix)),
+    })
+}
+
+/// Whether a request lists keys although the cluster's majority may have deleted its user. Such a request needs a node that serves reads.
+pub(super) fn may_leak_names(server: &Server, request: &Request<'_>) -> bool {
+    let row = request.entry.command.row(request.args);
+    let lists = row.rules.has(Special::NamesKeys)
+        || request.entry.control.is_none()
+            && row.flags.has(Flags::WHOLE_KEYSPACE.or(Flags::READONLY));
+    lists
+        && match server.held_settings().access().standing {
+            Standing::Unconfirmed => true,
+            // A node that only lacks the owner of some slot has its majority, and a repair may need its keys.
+            Standing::Current | Standing::Diverged => {
+                server.cluster.table().state != ClusterState::Down(DownReason::SlotsUncovered)
+            }
+            // The first has no users but those of its files, and the others refuse all data.
+            Standing::Unused | Standing::Comparing | Standing::NoSecret => false,
+        }
 }
 
 /// Whether the passwords among the options are hidden. They would let a user log in with more rights.

@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use super::forwarding::{self, Site};
 use super::outcome::Stop;
-use super::{databases, multi_slot, queue};
+use super::{databases, listings, multi_slot, queue};
 use crate::client::flow::Wait;
 use crate::client::rejection::{Redirect, Rejection, Unserved};
 use crate::client::session::{PortRole, Session, Via};
@@ -75,6 +75,9 @@ pub fn of_request(
         match look_closer(server, session, request, now, alone)? {
             verdict @ (Verdict::Forwarded | Verdict::Deferred) => return Ok(verdict),
             verdict => {
+                if listings::may_leak_names(server, request) {
+                    check_access(server, &server.cluster.table(), Access::Read, now)?;
+                }
                 if !alone && multi_slot::relies_on_one_shard(server, session) {
                     multi_slot::note_request(server, session, request);
                 }
@@ -397,16 +400,25 @@ fn check_state(
     wanted: &Wanted<'_>,
     now: Millis,
 ) -> Result<(), Rejection> {
-    let config = server.node.config();
-    let allowed = WhenDown {
-        reads: config.cluster_allow_reads_when_down,
-        channels: config.cluster_allow_pubsubshard_when_down,
-    };
     // A transaction may use both channels and keys.
     let access = match (wanted.writes, wanted.channel_count == wanted.slots.len()) {
         (true, _) => Access::Write,
         (false, true) => Access::Channel,
         (false, false) => Access::Read,
+    };
+    check_access(server, table, access, now)
+}
+
+fn check_access(
+    server: &Server,
+    table: &RoutingTable,
+    access: Access,
+    now: Millis,
+) -> Result<(), Rejection> {
+    let config = server.node.config();
+    let allowed = WhenDown {
+        reads: config.cluster_allow_reads_when_down,
+        channels: config.cluster_allow_pubsubshard_when_down,
     };
     let expired = !server.cluster.is_before_deadline(now);
     fence::check(table, access, expired, allowed).map_err(|refusal| match refusal {

@@ -39,9 +39,8 @@ impl Monitors {
     /// Adds a watcher.
     pub fn add(&self, who: Address, redactor: Option<Redactor>) {
         let mut all = self.all.lock();
-        if all.iter().all(|(other, _)| *other != who) {
-            all.push((who, redactor));
-        }
+        all.retain(|(other, _)| *other != who);
+        all.push((who, redactor));
         self.restrictions.set(Restriction::Monitored, !all.is_empty());
     }
 

@@ -88,14 +88,9 @@ fn wishes(call: &Call<'_, '_, '_>, args: Args<'_>) -> Result<Wishes, CommandErro
     Ok(wishes)
 }
 
-/// A broadcast names every changed key under its prefixes, so it is a listing.
 fn check_broadcast(call: &Call<'_, '_, '_>, wishes: &Wishes) -> Result<(), CommandError> {
-    let user =
-        listings::confined_user(call.runner.server, call.session).filter(|_| wishes.broadcast);
-    let is_allowed = user.is_none_or(|user| match wishes.prefixes.as_slice() {
-        [] => user.reads_prefix(b""),
-        prefixes => prefixes.iter().all(|prefix| user.reads_prefix(prefix)),
-    });
+    let is_allowed = !wishes.broadcast
+        || listings::may_broadcast(call.runner.server, call.session, &wishes.prefixes);
     is_allowed.then_some(()).ok_or(CommandError::text(
         "NOPERM With acl-filter-listings, BCAST needs a PREFIX under which the user may read all keys",
     ))

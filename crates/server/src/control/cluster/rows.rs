@@ -142,7 +142,9 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         summary: "Lists this node's keys in a slot.",
         usage: "slot count",
         tips: &["nondeterministic_output"],
-        ..BASE.with(Rules::LOCAL.touches(Touches::Database).and(Special::Reveals))
+        ..BASE.with(
+            Rules::LOCAL.and(Special::NamesKeys).touches(Touches::Database).and(Special::Reveals),
+        )
     },
     Command {
         name: "getslotmigrations",

@@ -54,7 +54,8 @@ impl Accounts {
                 && may_see_all_keys(user, None))
     }
 
-    fn may_run_any(&self, user: &User, commands: &[&str]) -> bool {
+    /// Whether the user may run one of these commands, whatever their arguments.
+    pub fn may_run_any(&self, user: &User, commands: &[&str]) -> bool {
         commands.iter().filter_map(|name| self.catalog.find(name.as_bytes())).any(|command| {
             let databases = Databases::These(&[]);
             let call = Call {
