@@ -115,6 +115,12 @@ impl Rules {
         self.forwarding(Forwarding::Waits(form))
     }
 
+    /// The same rules for a command that changes only the node that runs it. `advice` says how to change a cluster.
+    #[must_use]
+    pub const fn one_node(self, advice: &'static str) -> Rules {
+        self.forwarding(Forwarding::OneNode(advice))
+    }
+
     /// The same rules for a command that runs a script.
     #[must_use]
     pub const fn script(self, script: ScriptForm) -> Rules {
@@ -279,6 +285,11 @@ pub enum Forwarding {
     Search(SearchForm),
     /// The entry node has the selected keys deleted in every slot.
     Invalidate,
+    /// It confirms the connection's earlier writes, so it fails if their primary has been replaced.
+    Confirms,
+    /// It would change one node while it seems to change the whole server, so it is refused with this advice. Read from the
+    /// subcommand's row.
+    OneNode(&'static str),
 }
 
 /// How a command chooses among the clients of all nodes.

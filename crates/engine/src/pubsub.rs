@@ -5,6 +5,7 @@
 //! subscribers of a channel receive its messages in the same order.
 
 mod listeners;
+mod reports;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use larder_protocol::reply::Reply;
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
+use self::reports::Home;
 use crate::Engine;
 
 /// Where a listener is.
@@ -40,9 +42,18 @@ pub enum Space {
 #[derive(Default)]
 pub struct PubSub {
     spaces: [HashMap<Vec<u8>, Listeners>; 3],
+    /// By worker.
+    homes: Vec<Home>,
 }
 
-type Listeners = listeners::Listeners<Address, Subscriber>;
+type Listeners = listeners::Listeners<Address, Subscription>;
+
+#[derive(Clone, Copy)]
+struct Subscription {
+    kind: Subscriber,
+    /// The worker on which it began. That one goes on reporting it, so that other nodes count it once while its client moves.
+    home: u16,
+}
 
 /// How a subscriber takes part in forwarding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +80,7 @@ impl Counted {
         match self {
             Counted::Connections => listeners.len(),
             Counted::Clients => {
-                listeners.iter().filter(|(_, kind)| *kind != Subscriber::Relay).count()
+                listeners.iter().filter(|(_, it)| it.kind != Subscriber::Relay).count()
             }
         }
     }
@@ -206,17 +217,20 @@ impl PubSub {
     /// Adds a listener of any kind.
     pub fn subscribe_as(&mut self, kind: Subscriber, space: Space, name: &[u8], who: Address) {
         if let Some(names) = self.spaces.get_mut(space as usize) {
-            names.entry(name.to_vec()).or_default().insert(who, kind);
+            let subscription = Subscription { kind, home: u16::try_from(who.worker).unwrap_or(0) };
+            names.entry(name.to_vec()).or_default().insert(who, subscription);
+            reports::note(&mut self.homes, subscription, (space, name), 1);
         }
     }
 
     /// Removes a listener.
     pub fn unsubscribe(&mut self, space: Space, name: &[u8], who: Address) {
         let Some(names) = self.spaces.get_mut(space as usize) else { return };
-        if let Some(listeners) = names.get_mut(name)
-            && listeners.remove(who).is_some()
-            && listeners.is_empty()
-        {
+        let Some(listeners) = names.get_mut(name) else { return };
+        if let Some(subscription) = listeners.remove(who) {
+            reports::note(&mut self.homes, subscription, (space, name), -1);
+        }
+        if listeners.is_empty() {
             names.remove(name);
         }
     }
@@ -225,9 +239,9 @@ impl PubSub {
     pub fn readdress(&mut self, space: Space, name: &[u8], old: Address, new: Address) {
         let names = self.spaces.get_mut(space as usize);
         if let Some(listeners) = names.and_then(|names| names.get_mut(name))
-            && let Some(kind) = listeners.remove(old)
+            && let Some(subscription) = listeners.remove(old)
         {
-            listeners.insert(new, kind);
+            listeners.insert(new, subscription);
         }
     }
 
@@ -240,10 +254,10 @@ impl PubSub {
         let mut taken = Vec::new();
         shards.retain(|name, all| {
             if unwanted(name) {
-                let direct = all.iter().filter(|(_, kind)| *kind == Subscriber::Direct);
+                let direct = all.iter().filter(|(_, it)| it.kind == Subscriber::Direct);
                 let direct: Vec<Address> = direct.map(|(address, _)| address).collect();
-                for address in &direct {
-                    all.remove(*address);
+                for subscription in direct.iter().filter_map(|address| all.remove(*address)) {
+                    reports::note(&mut self.homes, subscription, (Space::Shard, name), -1);
                 }
                 taken.push((name.clone(), direct));
             }
@@ -307,7 +321,11 @@ impl Engine {
         self.channel_order.lock(self.keyspace.hasher().hash(channel))
     }
 
-    fn post(&self, listeners: impl Iterator<Item = (Address, Subscriber)>, message: &Arc<Message>) {
+    fn post(
+        &self,
+        listeners: impl Iterator<Item = (Address, Subscription)>,
+        message: &Arc<Message>,
+    ) {
         let mut addresses = listeners.map(|(address, _)| address).peekable();
         while let Some(worker) = addresses.peek().map(|it| it.worker) {
             let own = std::iter::from_fn(|| addresses.next_if(|it| it.worker == worker));
@@ -341,7 +359,7 @@ impl Engine {
         let Some(listeners) = shards.get(channel) else { return 0 };
         let message = Arc::new(Message::Shard(channel.to_vec(), payload.to_vec()));
         let _order = self.lock_channel(channel);
-        self.post(listeners.iter().filter(|(_, kind)| hears(*kind)), &message);
+        self.post(listeners.iter().filter(|(_, it)| hears(it.kind)), &message);
         listeners.len()
     }
 }

@@ -35,7 +35,12 @@ pub fn join(form: ClientsForm, args: Args<'_>, own: &[u8], version: Version) -> 
     crosses.then(|| Join::WithOwn(merge, own.to_vec()))
 }
 
-/// How many clients CLIENT KILL names by ID or address. Other filters stay on one node, so that they can drain it.
+/// Whether CLIENT KILL names its clients by ID or address. On other nodes, any other filter would also match the links of this one.
+pub fn names_its_clients(args: Args<'_>) -> bool {
+    args.len() == 3 || (2..args.len()).step_by(2).any(|at| args.is(at, "ID") || args.is(at, "ADDR"))
+}
+
+/// How many clients CLIENT KILL names by ID or address.
 fn named_clients(args: Args<'_>) -> Option<i64> {
     let (mut at, mut named) = (2, 0);
     while at < args.len() {

@@ -186,6 +186,8 @@ pub enum Join {
     All(Merge, u64),
     /// The replies of other nodes, after this one of the entry node.
     WithOwn(Merge, Vec<u8>),
+    /// The count of receivers. It includes the entry node's own, of which there are so many, unless their report is missing.
+    AtLeast(usize),
     /// OK if some node has found the client that invalidations are redirected to.
     Listener,
     /// The lists of clients of other nodes, after this one of the entry node.
@@ -291,6 +293,10 @@ impl Join {
                 merged(merge, &given, random)
             }
             Join::WithOwn(merge, own) => merged(merge, &with_own(&own, replies), 0),
+            Join::AtLeast(own) => match integer(first).and_then(|it| usize::try_from(it).ok()) {
+                Some(count) if count < own => format!(":{own}\r\n").into_bytes(),
+                _ => first.to_vec(),
+            },
             Join::Clients(version, own) => joined_lists(&with_own(&own, replies), version),
             Join::Listener => replies
                 .iter()

@@ -8,6 +8,7 @@
 //! The crate knows no sockets, clock or keys. The server's workers feed it bytes and time.
 
 pub mod buffer;
+pub mod census;
 pub mod clients;
 mod combine;
 pub mod copies;
@@ -33,6 +34,7 @@ pub mod topology;
 pub mod transaction;
 pub mod trunk;
 pub mod waiting;
+pub mod written;
 
 #[cfg(test)]
 mod tests;

@@ -111,6 +111,8 @@ struct Flight {
     ticket: Option<(u64, Ticket)>,
     replies_left: usize,
     blocks: bool,
+    /// Its request has a time limit of its own, which no sign of life extends.
+    is_timed: bool,
     /// It changes the session, so the link is of no use if it fails.
     adapts: bool,
 }
@@ -224,7 +226,16 @@ impl Link {
     pub fn adapt(&mut self, old: &Profile, new: &Profile, now: Millis) {
         let mut change = |words: &[&[u8]]| {
             self.adapting += 1;
-            self.expect(Flight { ticket: None, replies_left: 1, blocks: false, adapts: true }, now);
+            self.expect(
+                Flight {
+                    ticket: None,
+                    replies_left: 1,
+                    blocks: false,
+                    is_timed: false,
+                    adapts: true,
+                },
+                now,
+            );
             encode_command(self.output.end(), words);
         };
         if old.is_resp3 != new.is_resp3 {
@@ -311,6 +322,14 @@ impl Link {
         self.active = now;
     }
 
+    /// The node has answered a ping behind the requests of this stream, so it has them and is working. As on a lone server,
+    /// they may then take any time. Giving up would close a client whose script goes on to run.
+    pub fn note_pong(&mut self, now: Millis) {
+        if self.is_ready() && self.flights.front().is_some_and(|flight| !flight.is_timed) {
+            self.active = now;
+        }
+    }
+
     /// About the bytes that it takes on the heap while it is idle. Requests and replies are charged to their clients.
     pub fn memory(&self) -> usize {
         self.output.capacity().min(self.kept_bytes())
@@ -379,7 +398,11 @@ impl Link {
     pub fn send(&mut self, ticket: (u64, Ticket), part: &Part, asks: bool, since: Millis) {
         let replies_left = usize::from(part.caching.is_some()) + usize::from(asks) + part.commands;
         let blocks = part.kind == Kind::Blocking;
-        self.expect(Flight { ticket: Some(ticket), replies_left, blocks, adapts: false }, since);
+        let is_timed = part.needs == Needs::Search;
+        self.expect(
+            Flight { ticket: Some(ticket), replies_left, blocks, is_timed, adapts: false },
+            since,
+        );
         if let Some(caches) = part.caching {
             let answer = if caches { "YES" } else { "NO" };
             encode_command(self.output.end(), &["CLIENT", "CACHING", answer]);
@@ -395,7 +418,10 @@ impl Link {
 
     /// Queues a command, and drops its reply.
     pub fn tell(&mut self, words: &[&[u8]], now: Millis) {
-        self.expect(Flight { ticket: None, replies_left: 1, blocks: false, adapts: false }, now);
+        self.expect(
+            Flight { ticket: None, replies_left: 1, blocks: false, is_timed: false, adapts: false },
+            now,
+        );
         encode_command(self.output.end(), words);
     }
 

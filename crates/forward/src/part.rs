@@ -66,6 +66,8 @@ pub enum Lane {
     Redirect,
     /// One of the private links on which a client waits for several keys at once.
     Waiting(u16),
+    /// The connection on which a worker [reports its subscribers](crate::census). Its clients share it.
+    Census,
     /// The connection that becomes a trunk. It carries no part itself.
     Trunk,
 }

@@ -10,7 +10,7 @@ pub use crate::join::CROSS_SLOT;
 use crate::join::{Join, Plan, Splitter};
 use crate::part::{Absence, Kind, Lane, Needs, Part, Target};
 use crate::request::{Merge, Request, Route};
-use crate::topology::Topology;
+use crate::topology::{Topology, message_slot};
 use crate::{rename, scan};
 
 /// The same for a request that this option would allow.
@@ -25,11 +25,6 @@ pub fn needs_one_shard(error: &CommandError) -> bool {
 }
 
 pub(crate) const NO_SHARD: CommandError = CommandError::text("CLUSTERDOWN Hash slot not served");
-
-/// The owner of this slot publishes all messages. One node per channel would reorder a client's messages to different channels.
-pub fn message_slot() -> Slot {
-    Slot::of_key(b"")
-}
 
 /// The options that give up atomicity.
 #[derive(Clone, Copy, Debug, Default)]
@@ -106,10 +101,14 @@ impl Planner<'_> {
         Ok(self.finish(plan))
     }
 
-    /// The plan for PUBLISH. The entry node itself has `receivers` for the message.
+    /// The plan for PUBLISH. The entry node itself has `receivers` for the message, which only a Larder node can count.
     pub fn message(&self, request: &Request<'_>, receivers: usize) -> Plan {
         let part = Part { kind: Kind::Message, ..whole(message_slot(), request) };
-        Plan::spanning(part, Join::WithOwn(Merge::Sum, format!(":{receivers}\r\n").into_bytes()))
+        let join = match self.topology.publisher_has_census {
+            true => Join::AtLeast(receivers),
+            false => Join::WithOwn(Merge::Sum, format!(":{receivers}\r\n").into_bytes()),
+        };
+        Plan::spanning(part, join)
     }
 
     /// Adds what depends on the client.

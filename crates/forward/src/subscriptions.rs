@@ -11,6 +11,9 @@ use std::sync::Arc;
 
 use larder_protocol::{Value, encode_command};
 
+/// The option that switches keyspace events on. The forwarding port sets it on all nodes.
+pub const EVENTS_OPTION: &str = "notify-keyspace-events";
+
 const EVENT_PREFIXES: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
 
 /// Whether a channel carries keyspace events.

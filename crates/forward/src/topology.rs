@@ -25,6 +25,8 @@ pub struct Topology {
     pub(crate) home: Option<Slot>,
     /// One shard owns all slots, and none of them is migrating.
     pub is_one_shard: bool,
+    /// The node that publishes all messages runs Larder, so it knows the subscribers of the others.
+    pub(crate) publisher_has_census: bool,
 }
 
 impl Topology {
@@ -53,6 +55,8 @@ impl Topology {
         let home = primary.and_then(shard_of).or(topology.shards.first()).map(|(_, slot)| *slot);
         let nodes: Vec<NodeId> = table.nodes.iter().map(|node| node.id).collect();
         let others = nodes.iter().copied().filter(|id| shard_of(*id).is_none()).collect();
+        let publisher = table.owner(message_slot());
+        topology.publisher_has_census = publisher.is_none_or(|node| node.services.is_some());
         Topology { home, others, nodes, is_one_shard: is_one_shard(table), ..topology }
     }
 
@@ -68,8 +72,13 @@ impl Topology {
     }
 }
 
+/// The owner of this slot publishes all messages. One node per channel would reorder a client's messages to different channels.
+pub fn message_slot() -> Slot {
+    Slot::of_key(b"")
+}
+
 /// Whether a command with this route misses other nodes if it runs on one primary alone, as it does in a script.
-/// The primary of a single shard stands for the whole server, so PUBSUB may report its subscribers alone.
+/// The primary of a single shard knows the subscribers of all nodes, so it can answer PUBSUB alone.
 pub fn needs_several_nodes(route: Route, table: &RoutingTable) -> bool {
     match route {
         Route::All { .. } | Route::Scan | Route::EverySlot => !is_one_shard(table),

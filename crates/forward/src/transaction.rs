@@ -13,7 +13,7 @@ use crate::part::{Absence, Part, Target, Watched};
 use crate::plan::{CROSS_SLOT, NO_SHARD, Planner, cross_slot_without, with_source};
 use crate::request::{Request, Route};
 use crate::split::Split;
-use crate::topology::may_stay_home;
+use crate::topology::{may_stay_home, message_slot};
 
 /// The keys that a client watches.
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +58,7 @@ impl Planner<'_> {
     ) -> Result<Option<Plan>, CommandError> {
         requests.iter().try_for_each(|request| self.check(request))?;
         let mut slots = requests.iter().flat_map(Request::slots).chain(watch.slots.iter().copied());
-        let home = only_publishes(requests).then(crate::plan::message_slot);
+        let home = only_publishes(requests).then(message_slot);
         let home = home.or(self.is_unsharded.then_some(Slot::HOME)).or(self.topology.home);
         let slot = slots.next().or(home).ok_or(NO_SHARD)?;
         let has_several_slots = slots.any(|other| other != slot);

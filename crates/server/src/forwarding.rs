@@ -8,8 +8,10 @@
 //! - `network`: chooses the link for a part;
 //! - `redirects`: brings invalidations to a client of another node;
 //! - `mirroring`: keeps a client's watches and tracking on other nodes in step with its session;
-//! - `listening`: does the same for its subscriptions.
+//! - `listening`: does the same for its subscriptions;
+//! - `census`: tells other nodes how many subscribers this worker has.
 
+mod census;
 mod invalidation;
 mod links;
 mod listening;
@@ -34,14 +36,18 @@ use larder_forward::rota::Rota;
 use larder_forward::subscriptions::Push;
 use larder_forward::trunk::WINDOW_BYTES;
 use larder_net::{Event, Reactor};
+use larder_protocol::Reply;
 
+use self::census::Reports;
 pub use self::links::TOKENS;
 use self::links::{Arrival, Channel, Links};
+pub use self::listening::may_change_subscriptions;
 use self::network::ClientNetwork;
 pub use self::requests::Taken;
 use self::view::{Known, View};
 use crate::client::connection::{Client, Connection};
 use crate::client::session::PortRole;
+use crate::dispatch::forwarding::check_written;
 use crate::node::client_slots::{self, WorkerState};
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::{Address, Message};
@@ -97,6 +103,7 @@ pub struct Forwarder {
     relaying: BTreeSet<u64>,
     /// Their links must be checked against the routing table.
     are_listeners_stale: bool,
+    reports: Reports,
     retried: Millis,
     kept_up: Millis,
     /// The bytes of the links in the ledger.
@@ -120,6 +127,7 @@ impl Forwarder {
             listening: BTreeSet::new(),
             relaying: BTreeSet::new(),
             are_listeners_stale: false,
+            reports: Reports::default(),
             retried: Millis(0),
             kept_up: Millis(0),
         }
@@ -133,6 +141,7 @@ impl Forwarder {
             && self.charged == 0
             && self.listening.is_empty()
             && self.relaying.is_empty()
+            && !(self.reports.is_due || self.reports.is_active)
             && self.links.is_empty()
     }
 
@@ -151,7 +160,8 @@ impl Forwarder {
     /// How long the worker may sleep.
     #[inline]
     pub fn rest(&self) -> Duration {
-        match (self.touched.is_empty() && !self.links.are_due(), !self.has_waiting()) {
+        let is_due = !self.touched.is_empty() || self.links.are_due() || self.reports.is_due;
+        match (!is_due, !self.has_waiting()) {
             (false, _) => Duration::ZERO,
             (true, false) => Duration::from_millis(RETRY_MS.unsigned_abs()),
             (true, true) => Duration::MAX,
@@ -185,7 +195,15 @@ impl Forwarder {
                 let Some(client) = client_slots::find(clients, token) else { return };
                 touch(touched, token);
                 redirects::note_reply(&mut client.session, id, reply);
-                match client.connection.replies.answer(ticket, reply, &known, clock) {
+                let writer = client.connection.replies.writer_of(ticket);
+                let answered = client.connection.replies.answer(ticket, reply, &known, clock);
+                let written = &mut client.session.replication.written;
+                if let Some(node) =
+                    writer.filter(|_| answered != Answered::Repeats && !written.waits())
+                {
+                    written.note_write(node);
+                }
+                match answered {
                     Answered::Done => {}
                     Answered::Repeats => stats.forward_retries += 1,
                     Answered::Untracked => pushes.push((id, Push::Invalidate(None))),
@@ -209,6 +227,9 @@ impl Forwarder {
                 }
             }
         });
+        if !nudged.is_empty() {
+            self.reports.note_ready_link();
+        }
         for id in nudged {
             if let Some(channel) = links.get(id).filter(|it| it.has_gap && it.link.is_ready()) {
                 channel.has_gap = false;
@@ -260,6 +281,10 @@ impl Forwarder {
             self.links.keep_up(turn, self.view.patience_ms);
             self.review_relays(turn, state);
             self.refresh_listeners(turn, state);
+            self.reports.is_due |= self.reports.is_active;
+        }
+        if self.reports.is_due {
+            self.report_subscribers(turn);
         }
         self.pass_turns(turn.server);
         let has_closed = self.close_broken(turn, state);
@@ -292,6 +317,14 @@ impl Forwarder {
             let deadline = self.view.deadline(turn.now);
             let write = &mut |reply: &[u8], out: &mut Vec<u8>| {
                 has_replied = true;
+                let replication = &mut session.replication;
+                if replication.written.waits() {
+                    // The primary may have been replaced while WAIT waited for one.
+                    if let Err(fault) = check_written(turn.server, replication) {
+                        return Reply::new(out, session.version).error_bytes(fault.as_bytes());
+                    }
+                    replication.written.end_wait(replication.last_write_end, reply);
+                }
                 connection.codec.write_forwarded(reply, out);
             };
             if !connection.replies.release(&mut session.out, &self.view.topology, deadline, write) {
@@ -443,6 +476,7 @@ impl Forwarder {
 
     /// Closes the links of a client that has left this worker. Its blocked command must not take another client's element.
     pub fn forget(&mut self, token: u64) {
+        self.reports.is_due |= self.reports.is_active;
         self.listening.remove(&token);
         self.relaying.remove(&token);
         for id in self.links.of_client(token) {
@@ -453,6 +487,7 @@ impl Forwarder {
     /// Takes over a new routing table or configuration. An idle worker does so too, to learn when an outage began.
     pub fn refresh(&mut self, turn: Turn<'_>) {
         if self.view.refresh(turn.server, turn.now) {
+            self.reports.is_due = true;
             self.links.check_nodes(&self.view);
             self.touched.extend(self.links.held_back_clients());
             // Listeners must reach a new node before it gets its first slots.

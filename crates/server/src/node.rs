@@ -4,6 +4,7 @@
 
 pub mod background;
 pub mod budget;
+pub mod census;
 pub mod certificates;
 pub mod chores;
 pub mod client_slots;
@@ -88,6 +89,8 @@ pub struct Node {
     pub functions: FunctionRegistry,
     /// Scripts: those that it knows, and those that run for long.
     pub scripts: AllScripts,
+    /// The subscribers of other nodes. Its lock is a leaf.
+    pub census: RwLock<larder_forward::census::Census>,
     /// The bound on the memory that snapshots add.
     pub budget: Budget,
     /// The running syncs, saves and slot moves.
@@ -173,6 +176,7 @@ impl Node {
             key_stats: KeyStats::default(),
             functions: FunctionRegistry::default(),
             scripts: AllScripts::default(),
+            census: RwLock::default(),
             budget: Budget::default(),
             long_work: long_work::LongWork::default(),
             ledger,

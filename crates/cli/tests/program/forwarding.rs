@@ -3,6 +3,7 @@
 mod answers;
 mod blocking;
 mod commands;
+mod counts;
 mod faults;
 mod following;
 mod json;
@@ -11,6 +12,7 @@ mod listening;
 mod neighbours;
 mod one_server;
 mod outages;
+mod promises;
 mod searching;
 mod silence;
 mod users;
@@ -68,6 +70,11 @@ impl Cluster {
     /// Connects to a node's forwarding port.
     fn connect(&self, at: u16) -> Plain {
         Plain::to(self.first + self.count + at)
+    }
+
+    /// Sets an option on all nodes.
+    fn configure(&self, option_and_value: &str) {
+        self.nodes.iter().for_each(|node| _ = node.ask(format!("CONFIG SET {option_and_value}")));
     }
 
     /// Opens a further port of a node.

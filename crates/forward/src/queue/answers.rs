@@ -1,6 +1,7 @@
 //! What a reply does to its part: the part is done, repeated, or split by slot.
 
 use larder_base::time::Millis;
+use larder_cluster::NodeId;
 use larder_protocol::{Value, encode_command};
 
 use super::loss::OVERTAKEN;
@@ -23,6 +24,11 @@ impl Queue {
         if let Some(progress) = self.progress_mut(ticket) {
             progress.is_final = true;
         }
+    }
+
+    /// The node on which a part that changes data is under way.
+    pub fn writer_of(&self, ticket: Ticket) -> Option<NodeId> {
+        self.progress(ticket).filter(|it| it.part.writes && it.part.kind != Kind::Message)?.node
     }
 
     /// Takes the reply to a part. A blocked command that is refused gets `patience_ms` again.

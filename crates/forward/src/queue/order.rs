@@ -138,7 +138,7 @@ impl Queue {
 
     /// Whether a part can go over `link` without changing the order of its client's requests for the slot.
     pub(super) fn is_in_turn(&self, ticket: Ticket, own: &Progress, link: LinkId) -> bool {
-        if own.part.lane == Lane::Subscriptions {
+        if matches!(own.part.lane, Lane::Subscriptions | Lane::Census) {
             return true;
         }
         let slot = own.part.scope();

@@ -15,6 +15,7 @@ use larder_commands::cost::Estimate;
 use larder_commands::omitted::Omitted;
 use larder_commands::rules::{Rules, Special};
 use larder_forward::sequence::Sequence;
+use larder_forward::written::Written;
 use larder_net::PeerAddr;
 use larder_protocol::reply::{Reply, Version};
 use larder_store::DbIndex;
@@ -194,6 +195,8 @@ pub struct Modes {
     pub asking: bool,
     /// A transaction has run SCRIPT FLUSH, which the forwarding port must still pass on to the other nodes.
     pub owes_script_flush: bool,
+    /// It is a link on which another node reports its subscribers.
+    pub reports_subscribers: bool,
     /// Whether a refusal halts this stream of a trunk.
     pub sequence: Sequence,
     /// MONITOR.
@@ -211,6 +214,8 @@ pub struct ReplicationPart {
     pub replica_state: Option<Box<ReplicaState>>,
     /// Where the journal ended after the client's last write, for WAIT.
     pub last_write_end: Offset,
+    /// Where its unconfirmed writes have run, if it forwards.
+    pub written: Written,
 }
 
 /// What the other end of a session is.
@@ -468,6 +473,14 @@ impl Session {
             Role::Primary => "master",
             Role::Client if self.subscription_count() > 0 => "pubsub",
             Role::Client => "normal",
+        }
+    }
+
+    /// The reply that begins at `start` ends the client's WAIT, if it has one.
+    pub fn note_confirmation(&mut self, start: usize) {
+        let ReplicationPart { written, last_write_end, .. } = &mut self.replication;
+        if written.waits() {
+            written.end_wait(*last_write_end, self.out.get(start..).unwrap_or_default());
         }
     }
 

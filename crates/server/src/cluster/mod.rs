@@ -73,6 +73,8 @@ use larder_cluster::routing::{ClusterState, Role, RoutingTable};
 use larder_cluster::{SlotImport, fence, policy};
 use larder_config::Config;
 use larder_forward::line::Line;
+use larder_forward::topology::Topology;
+use larder_forward::written::Losses;
 use larder_net::Mailbox;
 use parking_lot::{Mutex, RwLock};
 
@@ -148,6 +150,8 @@ pub struct Cluster {
     pub closed_databases: Mutex<DatabaseSet>,
     /// The forwarded requests that wait for an owner.
     pub line: Arc<Line>,
+    /// When primaries may have lost the writes of forwarding clients.
+    pub losses: Losses,
     /// Bytes that wait to be sent, by link, where there are any.
     backlogs: Mutex<BTreeMap<LinkId, usize>>,
     /// How many connections there are.
@@ -193,6 +197,7 @@ impl Cluster {
             operators: Operators::default(),
             closed_databases: Mutex::default(),
             line: Arc::default(),
+            losses: Losses::default(),
             backlogs: Mutex::default(),
             links: AtomicUsize::new(0),
             saver: Arc::default(),
@@ -531,7 +536,13 @@ impl Cluster {
 
     fn replace_table(&self, table: Arc<RoutingTable>) {
         let is_removed = table.is_removed();
+        let owners = Topology::of(&table).shards;
         let former = std::mem::replace(&mut *self.table.write(), table);
+        for (node, _) in Topology::of(&former).shards {
+            if owners.binary_search_by_key(&node, |(owner, _)| *owner).is_err() {
+                self.losses.note(node);
+            }
+        }
         if !is_removed {
             *self.before_removal.write() = None;
         } else if former.nodes.len() > 1 && former.own_slots.is_empty() {

@@ -35,6 +35,8 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
     |args| ["SETUSER", "DELUSER", "LOAD"].iter().any(|name| args.is(1, name)),
 )];
 
+const FOR_ALL_NODES: &str = "Use 'larder cluster user set' or 'larder cluster user delete'";
+
 const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "cat",
@@ -53,7 +55,7 @@ const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1) amortized time considering the typical user.",
         summary: "Deletes users, and closes their connections.",
         usage: "username [username ...]",
-        ..ADMIN.with(Rules::LOCAL.and(Special::Logged))
+        ..ADMIN.with(Rules::LOCAL.one_node(FOR_ALL_NODES).and(Special::Logged))
     },
     Command {
         name: "dryrun",
@@ -95,7 +97,7 @@ const SUBCOMMANDS: &[Command] = &[
         since: "6.0.0",
         complexity: "O(N). Where N is the number of configured users.",
         summary: "Reloads the users from the ACL file.",
-        ..ADMIN.with(Rules::LOCAL.and(Special::Logged))
+        ..ADMIN.with(Rules::LOCAL.one_node(FOR_ALL_NODES).and(Special::Logged))
     },
     Command {
         name: "log",
@@ -113,7 +115,7 @@ const SUBCOMMANDS: &[Command] = &[
         since: "6.0.0",
         complexity: "O(N). Where N is the number of configured users.",
         summary: "Writes the users to the ACL file.",
-        ..ADMIN.with(Rules::LOCAL)
+        ..ADMIN.with(Rules::LOCAL.one_node(FOR_ALL_NODES))
     },
     Command {
         name: "setuser",
@@ -123,7 +125,9 @@ const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N). Where N is the number of rules provided.",
         summary: "Creates a user, or changes its passwords and permissions.",
         usage: "username [rule [rule ...]]",
-        ..ADMIN.with(Rules::LOCAL.secrets(Secrets::UserRules).and(Special::Logged))
+        ..ADMIN.with(
+            Rules::LOCAL.one_node(FOR_ALL_NODES).secrets(Secrets::UserRules).and(Special::Logged),
+        )
     },
     Command {
         name: "users",

@@ -66,6 +66,8 @@ const KILL_USAGE: &str = "<ip:port | [ID client-id [client-id ...]] \
     [SKIPME <YES | NO>] [MAXAGE seconds] [IDLE seconds] [NAME name] [FLAGS flags] [LIB-NAME name] \
     [LIB-VER version] [DB db] [CAPA letters]>";
 
+const ON_EACH_PRIMARY: &str = "Send it to each primary";
+
 const fn across_nodes(form: ClientsForm) -> Rules {
     Rules::LOCAL.forwarding(Forwarding::Clients(form))
 }
@@ -168,7 +170,7 @@ const CLIENT: &[Command] = &[
         since: "2.9.50",
         summary: "Pauses all commands of clients, or only their writes, for a time.",
         usage: "timeout [WRITE | ALL]",
-        ..ADMIN.with(Rules::LOCAL)
+        ..ADMIN.with(Rules::LOCAL.one_node(ON_EACH_PRIMARY))
     },
     Command {
         name: "reply",
@@ -196,6 +198,7 @@ const CLIENT: &[Command] = &[
         usage: "connection-name",
         ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort))
     },
+    super::forwarding::SUBSCRIBERS,
     Command {
         name: "tracking",
         arity: -3,
@@ -227,7 +230,7 @@ const CLIENT: &[Command] = &[
         since: "6.2.0",
         complexity: "O(N) Where N is the number of paused clients",
         summary: "Ends a pause that CLIENT PAUSE began.",
-        ..ADMIN.with(Rules::LOCAL.and(Special::EndsPause))
+        ..ADMIN.with(Rules::LOCAL.one_node(ON_EACH_PRIMARY).and(Special::EndsPause))
     },
 ];
 
@@ -248,6 +251,7 @@ fn client(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
         }
         "setname" => set_name(call, args.at(2))?,
         "forwarding" => super::forwarding::begin(call, args)?,
+        "subscribers" => super::forwarding::take_subscribers(call, args)?,
         "setinfo" => set_info(call, args)?,
         "list" => list(call, args)?,
         "no-evict" => {

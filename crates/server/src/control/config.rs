@@ -29,6 +29,8 @@ const SUB: Draft = Command {
     ..Command::control(Group::Server)
 };
 
+const FOR_ALL_NODES: &str = "Use 'larder cluster config set'";
+
 /// The subcommands' rows.
 pub const SUBCOMMANDS: &[Command] = &[
     Command {
@@ -55,7 +57,7 @@ pub const SUBCOMMANDS: &[Command] = &[
         arity: 2,
         since: "2.8.0",
         summary: "Writes the current options to the configuration file.",
-        ..SUB.with(Rules::LOCAL)
+        ..SUB.with(Rules::LOCAL.one_node(FOR_ALL_NODES))
     },
     Command {
         name: "set",
@@ -65,7 +67,12 @@ pub const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) when N is the number of configuration parameters provided",
         summary: "Changes options while the server runs.",
         usage: "parameter value [parameter value ...]",
-        ..SUB.with(Rules::LOCAL.secrets(Secrets::OptionValues).and(Special::Logged))
+        ..SUB.with(
+            Rules::LOCAL
+                .one_node(FOR_ALL_NODES)
+                .secrets(Secrets::OptionValues)
+                .and(Special::Logged),
+        )
     },
 ];
 

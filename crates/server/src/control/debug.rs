@@ -37,7 +37,9 @@ const DEBUG: Command = Command {
         .or(Flags::PROTECTED),
     complexity: "Depends on subcommand.",
     summary: "Inspects the server or injects faults, for tests. DEBUG HELP lists its subcommands.",
-    ..Command::control(Group::Server).with(Rules::LOCAL.and(Special::Probe).and(Special::Reveals))
+    ..Command::control(Group::Server).with(
+        Rules::LOCAL.one_node("Send it to each node").and(Special::Probe).and(Special::Reveals),
+    )
 };
 
 /// What one subcommand does.

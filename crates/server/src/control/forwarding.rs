@@ -1,7 +1,9 @@
-//! CLIENT FORWARDING, with which another node opens a link for the requests of its clients.
+//! CLIENT FORWARDING, with which another node opens a link for the requests of its clients, and CLIENT SUBSCRIBERS, which it
+//! sends on such a link.
 
-use larder_commands::rules::Rules;
+use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_forward::census;
 use larder_forward::trunk::STANDS_BY;
 
 use crate::client::connection::Departure;
@@ -18,6 +20,30 @@ pub const ROW: Command = Command {
     usage: "username [STREAMS]",
     ..Command::control(Group::Connection).with(Rules::LOCAL)
 };
+
+/// The row of CLIENT SUBSCRIBERS.
+pub const SUBSCRIBERS: Command = Command {
+    name: "subscribers",
+    arity: -4,
+    since: "0.8.0",
+    summary: "Internal: reports changes in the number of another node's subscribers.",
+    usage: "node-id worker [space difference name [space difference name ...]]",
+    rules: Rules::LOCAL.and(Special::Auxiliary).and(Special::BesideScript),
+    ..ROW
+};
+
+/// Takes a report into the census.
+pub fn take_subscribers(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    if call.session.via != Via::Link {
+        return Err(CommandError::text("ERR CLIENT SUBSCRIBERS needs CLIENT FORWARDING"));
+    }
+    let (source, differences) = census::decode(args).ok_or(CommandError::SYNTAX)?;
+    call.session.modes.reports_subscribers = true;
+    let link = call.session.id;
+    call.runner.server.node.change_census(|census| census.apply(source, link, &differences));
+    call.reply().ok();
+    Ok(())
+}
 
 /// Gives the session the rights of another user. A refusal has the code NOPERM, because a link takes ERR to mean that the server
 /// lacks this command. With STREAMS, the connection becomes a trunk.

@@ -31,7 +31,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "bgrewriteaof",
             flags: RARE,
             summary: "Compacts the append-only file in the background.",
-            ..BASE.with(Rules::LOCAL)
+            ..BASE.with(Rules::LOCAL.one_node("Send it to each node"))
         },
         bgrewriteaof,
     ),
@@ -42,7 +42,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: RARE,
             summary: "Saves an RDB snapshot in the background.",
             usage: "[SCHEDULE | CANCEL]",
-            ..BASE.with(Rules::LOCAL)
+            ..BASE.with(Rules::LOCAL.one_node("Use 'larder cluster backup'"))
         },
         bgsave,
     ),
@@ -63,7 +63,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: RARE.or(Flags::NO_MULTI),
             complexity: "O(N) where N is the total number of keys in all databases",
             summary: "Saves an RDB snapshot, and blocks all clients until it is done.",
-            ..BASE.with(Rules::LOCAL)
+            ..BASE.with(Rules::LOCAL.one_node("Use 'larder cluster backup'"))
         },
         save_command,
     ),

@@ -1,5 +1,6 @@
 //! SUBSCRIBE and its kin, PUBLISH, SPUBLISH and PUBSUB.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use larder_base::glob;
@@ -17,7 +18,9 @@ use crate::dispatch::listings;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::dispatch::subcommands::unknown_subcommand;
 use crate::durability::record;
+use crate::node::census::Elsewhere;
 use crate::pubsub::{Address, Counted, Space, Subscriber};
+use crate::server::Server;
 
 const BASE: Draft = Command {
     flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
@@ -349,11 +352,10 @@ fn publish(call: &mut Call<'_, '_, '_>, args: Args<'_>, sharded: bool) -> Result
         return Err(gates::log_fails(server));
     }
     let mut count = tell(&server.node.engine, args.at(1), args.at(2));
-    if call.session.via == Via::Link && !sharded && !call.in_exec {
-        // The entry node adds its own clients, so their relays must not count.
-        count = server.node.engine.pubsub.read().receivers(args.at(1));
-    }
     if server.cluster.is_on() {
+        if call.session.via != Via::Direct {
+            count = receivers_in_cluster(server, args.at(1), sharded.then_some(count));
+        }
         let (channel, message) = (args.at(1).to_vec(), args.at(2).to_vec());
         server.cluster.publish(Published { channel, message, sharded });
     }
@@ -368,6 +370,17 @@ fn publish(call: &mut Call<'_, '_, '_>, args: Args<'_>, sharded: bool) -> Result
     }
     call.reply().count(count);
     Ok(())
+}
+
+/// The receivers of a message on all nodes. `in_shard` is this node's count for a shard channel, with the relays of other nodes.
+fn receivers_in_cluster(server: &Server, channel: &[u8], in_shard: Option<usize>) -> usize {
+    let own = in_shard.unwrap_or_else(|| server.node.engine.pubsub.read().receivers(channel));
+    let table = server.cluster.table();
+    let elsewhere = Elsewhere { census: &server.node.census.read(), table: &table };
+    own + match in_shard {
+        Some(_) => elsewhere.listeners(Space::Shard, channel),
+        None => elsewhere.receivers(channel),
+    }
 }
 
 fn list<'n>(call: &mut Call<'_, '_, '_>, names: impl Iterator<Item = &'n [u8]>) {
@@ -389,14 +402,22 @@ fn pubsub(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
         return Err(bad_subcommand(args));
     }
     let server = call.runner.server;
-    let registry = server.node.engine.pubsub.read();
-    // The entry node joins this reply with those of the other nodes.
+    let table = server.cluster.table();
+    let (registry, census) = (server.node.engine.pubsub.read(), server.node.census.read());
+    // The entry node joins this reply with those of the other nodes. In a script or transaction, this node answers for all.
     let is_joined = call.session.via == Via::Link && !call.in_exec;
-    let counted = if is_joined { Counted::Clients } else { Counted::Connections };
-    let has_listeners =
-        |space, name: &[u8]| !is_joined || registry.listeners(space, name, counted) > 0;
+    let is_for_all = call.session.via != Via::Direct && !is_joined;
+    let elsewhere = is_for_all.then_some(Elsewhere { census: &census, table: &table });
+    let counted = |space| match is_joined || is_for_all && space != Space::Shard {
+        true => Counted::Clients,
+        false => Counted::Connections,
+    };
+    let own = |space, name: &[u8]| registry.listeners(space, name, counted(space));
     let names = |space| {
-        registry.names(space).map(|(name, _)| name).filter(move |name| has_listeners(space, name))
+        let here = registry.names(space).map(|(name, _)| name);
+        let others: BTreeSet<&[u8]> = elsewhere.iter().flat_map(|it| it.names(space)).collect();
+        let others = others.into_iter().filter(move |name| own(space, name) == 0);
+        here.filter(move |name| own(space, name) > 0).chain(others)
     };
     match row.name {
         "channels" | "shardchannels" => {
@@ -417,7 +438,9 @@ fn pubsub(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
             reply.array(2 * args.from(2).len());
             for name in args.from(2) {
                 reply.bulk(name);
-                reply.count(registry.listeners(space, name, counted));
+                reply.count(
+                    own(space, name) + elsewhere.as_ref().map_or(0, |it| it.listeners(space, name)),
+                );
             }
         }
     }

@@ -36,7 +36,11 @@ const REGION: &[Command] = &[
         summary: "Sets the regions and prefixes of this server's group of regions.",
         usage: "settings [MERGE | DROP]",
         ..BASE.with(
-            Rules::LOCAL.and(Special::Logged).and(Special::Reveals).stands_for(&["replicaof"]),
+            Rules::LOCAL
+                .one_node("Use 'larder geo'")
+                .and(Special::Logged)
+                .and(Special::Reveals)
+                .stands_for(&["replicaof"]),
         )
     },
     Command::help(Group::Server, "0.1.0"),

@@ -3,7 +3,7 @@
 
 use larder_cluster::membership::NotReady;
 use larder_cluster::replication::{Answer, ReplicaState, SyncRequest};
-use larder_commands::rules::{Merge, Rules, Special};
+use larder_commands::rules::{Forwarding, Merge, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 
 use crate::client::flow::Wait;
@@ -121,7 +121,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             categories: &["@connection"],
             summary: "Waits until a number of replicas have applied this connection's writes.",
             usage: "numreplicas timeout",
-            ..BASE.with(Rules::on_shards(Merge::Min))
+            ..BASE.with(Rules::on_shards(Merge::Min).forwarding(Forwarding::Confirms))
         },
         wait,
     ),
@@ -136,7 +136,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             categories: &["@connection"],
             summary: "Waits until this connection's writes are in the fsynced AOF, locally and on a number of replicas.",
             usage: "numlocal numreplicas timeout",
-            ..BASE.with(Rules::on_shards(Merge::Min))
+            ..BASE.with(Rules::on_shards(Merge::Min).forwarding(Forwarding::Confirms))
         },
         wait_aof,
     ),
@@ -347,8 +347,7 @@ fn wait(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError>
     }
     let wanted = usize::try_from(args.i64(1)?).unwrap_or(0);
     let timeout = timeout_of(args, 2)?;
-    begin_wait(call, args, AckCondition::Applied(wanted), timeout);
-    Ok(())
+    begin_wait(call, args, AckCondition::Applied(wanted), timeout)
 }
 
 fn wait_aof(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
@@ -371,8 +370,7 @@ fn wait_aof(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
     if local > 0 && !server.durability.aof.status().on {
         return Err(waiting::NO_LOG);
     }
-    begin_wait(call, args, AckCondition::OnDisk { here: local > 0, replicas }, timeout);
-    Ok(())
+    begin_wait(call, args, AckCondition::OnDisk { here: local > 0, replicas }, timeout)
 }
 
 /// Milliseconds; 0 = as long as it takes.
@@ -389,8 +387,17 @@ fn timeout_of(args: Args<'_>, at: usize) -> Result<i64, CommandError> {
     Ok(timeout)
 }
 
-fn begin_wait(call: &mut Call<'_, '_, '_>, args: Args<'_>, wish: AckCondition, timeout: i64) {
+fn begin_wait(
+    call: &mut Call<'_, '_, '_>,
+    args: Args<'_>,
+    wish: AckCondition,
+    timeout: i64,
+) -> Result<(), CommandError> {
     let server = call.runner.server;
+    if call.session.via == Via::Forwarding {
+        crate::dispatch::forwarding::check_written(server, &mut call.session.replication)?;
+        call.session.replication.written.begin_wait(args);
+    }
     // A forwarded write may have come over any link.
     let offset = match call.session.via {
         Via::Direct => call.session.replication.last_write_end,
@@ -400,12 +407,15 @@ fn begin_wait(call: &mut Call<'_, '_, '_>, args: Args<'_>, wish: AckCondition, t
     // In the exclusive section it is part of a transaction, which waits for nothing.
     let entry = server.node.engine.registry.find(args.at(0)).filter(|_| call.others.is_none());
     let (false, Some(entry)) = (waiting::is_enough(wish, got), entry) else {
+        let start = call.session.out.len();
         waiting::answer(&mut call.reply(), wish, got);
-        return;
+        call.session.note_confirmation(start);
+        return Ok(());
     };
     let deadline = (timeout > 0).then(|| call.runner.now.saturating_add(timeout));
     let waiter = super::waiter(call, entry, args, deadline);
     let waits = &server.replication.waits;
     waits.add(waiter, offset, wish);
     waits.ask(server, offset);
+    Ok(())
 }

@@ -164,7 +164,9 @@ pub const COMMANDS: &[ControlCommand] = &[
                 .or(Flags::ALLOW_BUSY),
             summary: "Shuts the server down, and can save a snapshot first.",
             usage: "[NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]",
-            ..BASE.with(Rules::LOCAL.and(Special::ShutsDown))
+            ..BASE.with(
+                Rules::LOCAL.one_node("Use 'larder cluster shutdown'").and(Special::ShutsDown),
+            )
         },
         shutdown,
     ),

@@ -211,7 +211,7 @@ impl Gate {
             }
             Gate::Rights if session.login.is_limited && gates::is_public(session, entry, args) => {}
             Gate::Rights => rights::check_request(server, client, request, now)?,
-            Gate::Port => ports::check(session, entry, args)?,
+            Gate::Port => ports::check(server, client, entry, args)?,
             Gate::Cluster => {
                 let is_alone = attempt == Attempt::Resumed;
                 let verdict = routing::of_request(server, session, request, now, is_alone)

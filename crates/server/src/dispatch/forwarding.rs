@@ -5,22 +5,21 @@ use std::cell::OnceCell;
 use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::routing::Role;
-use larder_commands::Args;
 use larder_commands::rules::Forwarding;
+use larder_commands::{Args, CommandError};
 use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_engine::restrictions::Restriction;
-use larder_forward::plan::message_slot;
 use larder_forward::request::{Request, Route};
 use larder_forward::scan;
 use larder_forward::sequence::Sequence;
-use larder_forward::topology::may_stay_home;
+use larder_forward::topology::{may_stay_home, message_slot};
 use larder_forward::transaction::only_publishes;
 use larder_protocol::Version;
 use larder_script::ScriptDigest;
 
 use super::queue;
-use crate::client::session::{Multi, PortRole, Session, Via};
+use crate::client::session::{Multi, PortRole, ReplicationPart, Session, Via};
 use crate::server::Server;
 
 /// The restrictions under which a replica has no copy to serve.
@@ -112,6 +111,14 @@ pub fn publishes_here(server: &Server) -> bool {
     let table = server.cluster.table();
     let has_replica = |id| table.nodes.iter().any(|it| it.primary == Some(id) && !it.is_failed);
     table.owner(slot).is_none_or(|it| it.is_failed && !has_replica(it.id))
+}
+
+/// Refuses the WAIT of a forwarding client whose writes may be lost. No-loss mode loses none that it has answered.
+pub fn check_written(server: &Server, part: &mut ReplicationPart) -> Result<(), CommandError> {
+    match server.cluster.is_no_loss() {
+        true => Ok(()),
+        false => part.written.check(part.last_write_end, &server.cluster.losses),
+    }
 }
 
 /// This node, at one moment.

@@ -180,6 +180,7 @@ impl CommandRecorder<'_> {
     /// fill the log of slow commands.
     pub fn end_wait(&mut self, session: &mut Session, waiter: &Waiter, start: usize) {
         session.running.claim = None;
+        session.note_confirmation(start);
         let slices: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
         debug_assert!(start <= session.out.len(), "the reply was appended at `start`");
         let reply = session.out.get(start..).unwrap_or(&[]);

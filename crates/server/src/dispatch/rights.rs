@@ -90,7 +90,7 @@ pub fn check_request(
     match &client.session.login.user {
         Some(user) if client.session.login.is_limited => {
             if client.session.via == Via::Link
-                && request.entry.command.rules.has(Special::Auxiliary)
+                && request.entry.command.row(request.args).rules.has(Special::Auxiliary)
             {
                 return Ok(());
             }

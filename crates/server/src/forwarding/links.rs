@@ -433,7 +433,9 @@ impl Links {
                 && channel.link.is_ready()
                 && channel.key.lane != Lane::Redirect;
             let idle_ms_max = if is_cheap { stream_idle_ms_max } else { IDLE_MS_MAX };
-            let is_needed = channel.tracker.is_some() || channel.watch.strong_count() > 0;
+            let is_needed = channel.tracker.is_some()
+                || channel.watch.strong_count() > 0
+                || channel.key.lane == Lane::Census;
             let silence = channel.link.silent_for(now);
             if silence > patience_ms / 3 {
                 silent.push((*id, silence));
@@ -474,6 +476,8 @@ impl Links {
                 continue;
             }
             if let Some(trunk) = self.trunks.remove(&id) {
+                // The node may be restarting, and may keep its slots without its last writes.
+                turn.server.cluster.losses.note(trunk.key.node);
                 self.unlist(&trunk.key, id);
                 self.note_failure(&trunk.endpoint, &fault, now);
                 self.break_streams(id);
@@ -497,6 +501,9 @@ impl Links {
             self.unreachable.insert(node, now);
         } else if channel.key.client.is_none() {
             // The node may be restarting with a new version.
+            if channel.key.lane == Lane::Shared {
+                turn.server.cluster.losses.note(node);
+            }
             self.plain.retain(|key, _| key.node != node);
         }
         Some(channel)

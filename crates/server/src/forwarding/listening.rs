@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use larder_base::Slot;
 use larder_cluster::NodeId;
+use larder_commands::rules::Special;
 use larder_commands::{Args, Flags};
 use larder_engine::registry::Entry;
 use larder_forward::part::{Lane, LinkId, Part, Target};
@@ -229,6 +230,15 @@ impl Forwarder {
 /// Whether it is SUBSCRIBE, UNSUBSCRIBE or one of their variants.
 pub(super) fn changes_subscriptions(entry: Entry) -> bool {
     entry.command.flags.has(Flags::PUBSUB.or(Flags::NOSCRIPT))
+}
+
+/// Whether a command that has just run may have changed the session's subscriptions.
+#[inline]
+pub fn may_change_subscriptions(session: &Session, entry: Entry) -> bool {
+    entry.control.is_some()
+        && (changes_subscriptions(entry)
+            || entry.command.rules.has(Special::Resets)
+            || entry.is_exec && session.subscription_count() > 0)
 }
 
 /// Its reply shows that the node has run what was sent before.

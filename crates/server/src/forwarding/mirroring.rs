@@ -14,6 +14,7 @@ use larder_forward::join::{Join, Plan};
 use larder_forward::link::Profile;
 use larder_forward::part::{Absence, Lane, Part, Watched};
 use larder_forward::request::Merge;
+use larder_forward::subscriptions::EVENTS_OPTION;
 use larder_forward::transaction::script_flushes;
 use larder_forward::{frame, info};
 use larder_protocol::Version;
@@ -27,7 +28,6 @@ use crate::tracking::{Mode, Tracker};
 
 /// The longest time for which the reply to a command such as SUBSCRIBE waits for another node.
 const GLANCE_MS: i64 = 3000;
-const EVENTS_OPTION: &str = "notify-keyspace-events";
 
 impl Forwarder {
     /// Follows up a control command that ran on this node, and whose reply begins at `start`. The reply waits until the other nodes
@@ -58,15 +58,18 @@ impl Forwarder {
         let has_new_profile = self.set_profile(turn, client, token);
         let glance = turn.now.saturating_add(GLANCE_MS.min(self.view.patience_ms));
         if changes_subscriptions(entry) {
-            let pings = match self.amend_subscriptions(turn, client, token, args.from(1)) {
+            let mut pings = match self.amend_subscriptions(turn, client, token, args.from(1)) {
                 Some(pings) => pings,
                 None if self.listening.contains(&token)
                     || may_listen(&client.session, entry, args) =>
                 {
                     self.listen(turn, client, token).pings
                 }
-                None => return,
+                None => Vec::new(),
             };
+            if !row.rules.touches.has_shard_channels() {
+                pings.extend(self.confirm_report(turn));
+            }
             if !pings.is_empty() {
                 let Client { connection, session } = client;
                 let reply = session.out.split_off(start.min(session.out.len()));

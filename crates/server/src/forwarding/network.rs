@@ -44,6 +44,9 @@ impl ClientNetwork<'_> {
             Lane::Shared if own.tracking.is_none() => (lane, Arc::clone(own)),
             Lane::Shared | Lane::Private => (Lane::Private, Arc::clone(own)),
             Lane::Waiting(_) => (lane, Arc::new(Profile { tracking: None, ..Profile::clone(own) })),
+            Lane::Census => {
+                return self.links.open(self.turn, self.view, super::census::key(self.view, node));
+            }
             Lane::Trunk => unreachable!("no part travels outside the streams of a trunk"),
             Lane::Urgent => {
                 (lane, Arc::new(Profile { is_resp3: own.is_resp3, ..Profile::default() }))
@@ -157,7 +160,8 @@ impl Network for ClientNetwork<'_> {
         let carries_requests = matches!(part.lane, Lane::Shared | Lane::Private);
         link.want_sequence(uses_one_shard && carries_requests);
         link.send((self.token, ticket), part, asks, self.turn.now.saturating_add(-spent));
-        self.state.uses_plain_links |= !link.is_stream() && part.lane != Lane::Urgent;
+        self.state.uses_plain_links |=
+            !link.is_stream() && !matches!(part.lane, Lane::Urgent | Lane::Census);
         link.transport()
     }
 

@@ -20,9 +20,11 @@ use super::view::Known;
 use super::{Forwarder, Turn, invalidation, search};
 use crate::client::codec;
 use crate::client::connection::Client;
-use crate::client::session::PortRole;
+use crate::client::session::{PortRole, Session};
 use crate::control::scripting::{Code, may_need_several_nodes};
-use crate::dispatch::forwarding::{lacks_session_shard, publishes_here, requests_of};
+use crate::dispatch::forwarding::{
+    check_written, lacks_session_shard, publishes_here, requests_of,
+};
 use crate::dispatch::multi_slot;
 use crate::dispatch::queue::{self, words_of};
 use crate::server::Server;
@@ -125,6 +127,10 @@ impl Forwarder {
         (entry, args): (Entry, Args<'_>),
         (stats, random): (&mut Stats, u64),
     ) -> Taken {
+        if client.connection.replies.is_empty() {
+            // This precedes the look at the routing table, so that no loss falls between the two.
+            client.session.replication.written.note_request(turn.server.cluster.losses.now());
+        }
         self.refresh(turn);
         self.update_profile(turn, client, token);
         self.end_watch(turn, client);
@@ -155,6 +161,8 @@ impl Forwarder {
             Forwarding::Search(form) => {
                 search::plan(turn, &planner, client, form, &request(), &mut deadline).map(Some)
             }
+            Forwarding::Confirms => check_written(turn.server, &mut client.session.replication)
+                .and_then(|()| planner.request(&request()).map(Some)),
             Forwarding::Publish => {
                 let receivers = turn.server.node.engine.pubsub.read().receivers(args.at(1));
                 Ok(Some(planner.message(&request(), receivers)))
@@ -183,6 +191,9 @@ impl Forwarder {
                 if session.delivery.wrote {
                     connection.replies.note_write();
                 }
+                if is_wanted && entry.command.rules.forwarding == Forwarding::Confirms {
+                    session.replication.written.begin_wait(args);
+                }
                 stats.forwarded += 1;
                 stats.reader_remote += u64::from(session.port == PortRole::Reader);
                 self.touch(token);
@@ -200,11 +211,7 @@ impl Forwarder {
             }
             Err(error) => {
                 stats.errors += 1;
-                if needs_one_shard(&error) {
-                    multi_slot::note_refusal(turn.server, session, entry.command.name);
-                }
-                turn.server.count_error(&String::from_utf8_lossy(error.as_bytes()));
-                codec::write_error(session, &error);
+                refuse(turn.server, session, entry, &error);
                 Taken::Answered
             }
         };
@@ -212,6 +219,14 @@ impl Forwarder {
         self.end_watch(turn, client);
         taken
     }
+}
+
+fn refuse(server: &Server, session: &mut Session, entry: Entry, error: &CommandError) {
+    if needs_one_shard(error) {
+        multi_slot::note_refusal(server, session, entry.command.name);
+    }
+    server.count_error(&String::from_utf8_lossy(error.as_bytes()));
+    codec::write_error(session, error);
 }
 
 /// Whether a client's transaction is not pipelined with several shards.
@@ -276,6 +291,10 @@ fn plan_transaction(
     }
     let words = words_of(&multi);
     let requests = requests_of(&server.node.engine, session, &words);
+    if requests.iter().any(|it| it.row.rules.forwarding == Forwarding::Confirms) {
+        check_written(server, &mut session.replication)
+            .map_err(|fault| queue::abort(server, session, &fault))?;
+    }
     let wide_scripts = requests.iter().filter(|request| learn_script(server, request)).count();
     let mut plan = planner.transaction(&requests, Watch { slots: &slots, place })?;
     if let Some(plan) = plan.as_mut().filter(|_| wide_scripts > 0) {

@@ -121,6 +121,9 @@ pub(crate) fn forget(node: &Node, at: Address, session: &mut Session) {
     if !node.engine.tracking.is_idle() {
         node.engine.tracking.closed(&node.engine, session.id);
     }
+    if session.modes.reports_subscribers {
+        node.change_census(|census| census.forget(session.id));
+    }
     if session.modes.monitor {
         node.monitors.remove(at);
     }

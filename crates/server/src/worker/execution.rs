@@ -24,6 +24,7 @@ use crate::control::scripting::busy_replies::answer_beside_script;
 use crate::dispatch::admission::Pass;
 use crate::dispatch::outcome::{Outcome, Retry};
 use crate::dispatch::runner::CommandRunner;
+use crate::forwarding::may_change_subscriptions;
 use crate::node::client_slots::WorkerState;
 use crate::scheduler::queues::Resource;
 use crate::server::Server;
@@ -406,6 +407,9 @@ impl Worker {
             state.stats.reader_local +=
                 u64::from(!is_refused && is_local_read(&client.session, entry));
             self.follow_up((&mut client, token), (entry, args), start);
+        }
+        if parsed.entry.is_some_and(|entry| may_change_subscriptions(&client.session, entry)) {
+            self.forwarder.note_subscriptions();
         }
         if !is_refused {
             gating::note(&self.server, &mut client, parsed, args, before);

@@ -65,6 +65,11 @@ pub trait Observer {
         Ok(ours.try_connect()?)
     }
 
+    /// The reply that is compared, if Larder has answered a command with `reply`.
+    fn amend(&mut self, _command: &str, reply: Reply) -> Result<Reply> {
+        Ok(reply)
+    }
+
     /// Both servers have met a command that waits.
     fn began_waiting(&mut self) -> Result<()> {
         Ok(())
@@ -331,6 +336,7 @@ pub fn play(
             continue;
         }
         let got = pair.ours.try_read_any().with_context(|| place.clone())?;
+        let got = observer.amend(rest, got).with_context(|| place.clone())?;
         if let Some(wanted) = expected.take() {
             tally.count(&place, &render(&got), &wanted);
             observer.played_alone()?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use larder_checks::{Subject, servers};
-use larder_testing::{Client, Folder, PATIENCE, Patience, Peer, Server};
+use larder_testing::{Client, Folder, PATIENCE, Patience, Peer, Reply, Server};
 
 use super::conformance::{self, Observer, Tally};
 use crate::foreign;
@@ -42,6 +42,7 @@ pub fn run(args: &Args) -> Result<()> {
     }
     let takes_any_keys = args.one_shard || args.unsharded;
     let mut entry = cluster.nodes.pop().context("a replica")?;
+    let own_port = entry.try_connect()?;
     entry.port = servers::open_forwarding_port(&entry)?;
     let oracle = servers::start(&foreign::peer(Peer::Redis74)?, &[])?;
     let others = cluster.nodes.iter().map(Server::try_connect).collect::<Result<_, _>>()?;
@@ -52,7 +53,7 @@ pub fn run(args: &Args) -> Result<()> {
         .filter(|_| takes_any_keys)
         .map(servers::open_forwarding_port)
         .collect::<Result<_>>()?;
-    let mut operator = Operator { others, ports, oracle: oracle.try_connect()? };
+    let mut operator = Operator { entry: own_port, others, ports, oracle: oracle.try_connect()? };
     let (folder, mut tally) = (Folder::new("forwarding"), Tally::default());
     let of_modules = conformance::play_modules(&entry, families, &mut tally)?;
     let mut scripts = conformance::scripts(families)?;
@@ -84,8 +85,9 @@ pub fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Repeats on the other nodes what a script configures on the entry node.
+/// Sends a script's administrative commands to the nodes' own ports, since the forwarding port refuses them.
 struct Operator {
+    entry: Client,
     others: Vec<Client>,
     /// The forwarding ports that further connections use in turn.
     ports: Vec<u16>,
@@ -96,6 +98,13 @@ impl Observer for Operator {
     fn connect(&mut self, ours: &Server) -> Result<Client> {
         self.ports.reverse();
         Ok(Client::try_to(*self.ports.first().unwrap_or(&ours.port))?)
+    }
+
+    fn amend(&mut self, command: &str, reply: Reply) -> Result<Reply> {
+        if !(reply.is_error("ERR") && reply.contains("would reach only one node")) {
+            return Ok(reply);
+        }
+        Ok(self.entry.try_ask_any(conformance::split(command).context("quotes")?)?)
     }
 
     fn played(&mut self, _: &str, command: &str) -> Result<()> {

@@ -40,14 +40,16 @@ fn keys(cluster: &Cluster, client: &mut Plain) {
     client.expect_in_last("MSETNX b 1 c 2", "hash tag");
     client.expect_in_last("RENAME a b", "CROSSSLOT");
     client.expect("SELECT 1; SET a other; SELECT 0; GET a", "OK; OK; OK; 1");
-    client.expect("CONFIG SET forward-rename-across-slots yes; EXPIRE a 100", "OK; 1");
+    cluster.configure("forward-rename-across-slots yes");
+    client.expect("EXPIRE a 100", "1");
     client.expect("RENAME a b; MGET a b; RENAME a b", "OK; [nil 1]; ERR no such key");
     assert!((1..=100).contains(&client.ask("TTL b").parse::<u32>().unwrap()));
     client.expect(
         "SET d 4; RENAMENX d b; RENAMENX d c; MGET b c d; TTL c",
         "OK; 0; 1; [1 4 nil]; -1",
     );
-    client.expect("CONFIG SET forward-rename-across-slots no; HSET a f v", "OK; 1");
+    cluster.configure("forward-rename-across-slots no");
+    client.expect("HSET a f v", "1");
     client.expect_in_last("HELLO 3; HGETALL a; GET d", "nil");
     client.expect("ZADD d 1.5 m; ZRANGE d 0 -1 WITHSCORES", "1; [[m 1.5]]");
     client.send(
@@ -117,11 +119,11 @@ fn transactions(cluster: &Cluster, client: &mut Plain) {
     client.expect_in_last("MULTI; INCR a; SELECT 1; EXEC", "SELECT cannot be part");
     client.expect_in_last("MULTI; FLUSHDB; EXEC", "FLUSHDB cannot be part");
     client.expect_in_last("MULTI; INCR b; INCR c; EXEC", "CROSSSLOT");
-    client.expect("CONFIG SET forward-split-transactions yes", "OK");
+    cluster.configure("forward-split-transactions yes");
     let django = "MULTI; MSET d 1 b 2; EXPIRE d 9; PING; INCR b; MGET a b d; DEL d b; EXEC";
     client.expect_in_last(django, "[OK 1 PONG 3 [5 3 1] 2]");
     client.expect_in_last("WATCH a; MULTI; INCR a; INCR b; EXEC", "CROSSSLOT");
-    client.expect("CONFIG SET forward-split-transactions no", "OK");
+    cluster.configure("forward-split-transactions no");
 }
 
 fn scripts(_: &Cluster, client: &mut Plain) {

@@ -186,7 +186,8 @@ fn a_hanging_owner_and_a_client_that_does_not_read_hold_nobody_else_up() {
     assert_eq!(deaf.next().len(), 1_000_000);
     drop(deaf);
 
-    client.expect("GET d; CONFIG SET forward-timeout 300", "99; OK");
+    client.expect("GET d", "99");
+    cluster[0].ask("CONFIG SET forward-timeout 300");
     cluster.nodes[1].signal("-STOP").unwrap();
     client.expect(
         "GET d; GET b",
@@ -195,7 +196,8 @@ fn a_hanging_owner_and_a_client_that_does_not_read_hold_nobody_else_up() {
     // No link is ready, so the write is not sent and has a known outcome.
     client.expect_in_last("INCR d", "CLUSTERDOWN");
     cluster.nodes[1].signal("-CONT").unwrap();
-    client.expect("CONFIG SET forward-timeout 60000; GET d", "OK; 99");
+    cluster[0].ask("CONFIG SET forward-timeout 60000");
+    client.expect("GET d", "99");
     client.send("GET d; *1\r\n$x");
     assert_eq!([client.next(), client.next()], ["99", "ERR Protocol error: invalid bulk length"]);
 }

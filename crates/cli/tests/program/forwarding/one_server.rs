@@ -5,7 +5,7 @@ use larder_testing::{settled, until};
 use super::{Cluster, PATIENT, Plain};
 use crate::whole_slots::{newest, wait_for_end};
 
-fn one_shard(options: &[&str]) -> (Cluster, [Plain; 3]) {
+pub(super) fn one_shard(options: &[&str]) -> (Cluster, [Plain; 3]) {
     let cluster = Cluster::start(&["0 16383"], 2, options);
     settled(&cluster.nodes);
     let pool = [0, 1, 2].map(|at| cluster.connect(at));
@@ -60,7 +60,7 @@ fn clients_are_listed_everywhere_and_killed_elsewhere_only_by_id_or_address() {
     pool.iter_mut().for_each(|client| client.expect("CLIENT SETNAME worker; DEL a", "OK; 0"));
     for client in &mut pool {
         assert_eq!(client.ask("CLIENT LIST").matches("name=worker").count(), 3);
-        client.expect("CLIENT KILL NAME worker", "0");
+        client.expect_in_last("CLIENT KILL NAME worker", "name them by ID");
     }
     let id = pool[2].ask("CLIENT ID");
     assert!(id.parse::<u64>().unwrap() < 1 << 53);
@@ -225,7 +225,6 @@ fn requests_without_keys_are_pipelined_and_do_not_run_on_a_former_primary() {
     cluster[0].ask("CLIENT UNPAUSE");
     assert_eq!([(); 3].map(|()| scripted.next()), ["1", "2", "3"]);
     for n in 1..=50 {
-        // Only the new primary counts the listener.
         let replies = [(); 6].map(|()| client.next()).join(" ");
         assert_eq!(replies, format!("OK 1 PONG {} [{n} nil] []", n + 1));
         assert_eq!(listener.next(), format!("[message news {n}]"));

@@ -88,7 +88,7 @@ fn an_unanswered_write_spoils_no_other_request() {
     assert_eq!(text.try_read_line().unwrap(), "3");
 
     let mut client = cluster.connect(0);
-    client.ask("CONFIG SET forward-close-on-unknown yes");
+    cluster[0].ask("CONFIG SET forward-close-on-unknown yes");
     lose(&mut || _ = client.send("INCR a; INCR b"));
     assert!(client.0.is_closed());
 }

@@ -16,7 +16,7 @@ use larder_protocol::request::{ArgRange, RequestLimits, RequestParser, Step};
 
 use crate::client::connection::Client;
 use crate::client::session::{ReplyMode, Role, Session};
-use crate::client::trunk::Multiplexed;
+use crate::client::trunk::{Multiplexed, Trunk};
 use crate::dispatch::runner::Scratch;
 use crate::dispatch::runner::{Call, ControlTable, ReadAhead};
 use crate::dispatch::{gates, queue};
@@ -127,6 +127,30 @@ impl BusyReplies {
     }
 }
 
+/// Answers the pings on the trunks that a long script holds up. Their nodes would otherwise give up the script and all that waits.
+pub(super) fn answer_pings(call: &mut Call<'_, '_, '_>) {
+    let mut visit = |client_slots: &mut [ClientSlot]| {
+        for client in client_slots.iter().filter_map(|it| it.client.as_ref()) {
+            if let Some(Multiplexed::Trunk(trunk)) = &client.connection.multiplexed {
+                exchange_frames(trunk);
+            }
+        }
+    };
+    for state in call.others.iter_mut().flat_map(|all| all.iter_mut()) {
+        visit(&mut state.clients);
+    }
+    if let Some(neighbours) = &mut call.runner.neighbours {
+        neighbours.visit_held_up(&mut visit);
+    }
+}
+
+fn exchange_frames(trunk: &Trunk) {
+    // The worker finds a broken socket itself, but would not find a broken frame again.
+    if trunk.receive(&mut [0; READ_MAX], now()).and_then(|()| trunk.flush()).is_err() {
+        trunk.close();
+    }
+}
+
 /// Answers a request that has to wait while a slow script runs on another thread; false if none does.
 pub fn answer_beside_script(
     server: &Server,
@@ -181,10 +205,7 @@ impl Responder<'_> {
                 self.serve(client, token);
                 continue;
             };
-            // The worker finds a broken socket itself, but would not find a broken frame again.
-            if trunk.receive(&mut [0; READ_MAX], now()).and_then(|()| trunk.flush()).is_err() {
-                trunk.close();
-            }
+            exchange_frames(trunk);
             while let Some(stream) = trunk.accept() {
                 let client = self.server.client_of_stream(client, stream, now());
                 streams.extend(client.map(|client| (self.worker, client)));

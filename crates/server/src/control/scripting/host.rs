@@ -44,6 +44,8 @@ const STALLED: Duration = Duration::from_millis(20);
 const ROLE_CHANGE_WAIT_MAX: Duration = Duration::from_millis(100);
 /// How much longer a script may run that has written.
 const PATIENCE_WITH_WRITERS: u32 = 10;
+/// How often a long script answers the pings of nodes that forward requests.
+const PINGS_PERIOD: Duration = Duration::from_millis(100);
 
 const CROSS_SLOT: CommandError =
     CommandError::text("ERR Script attempted to access keys that do not hash to the same slot");
@@ -116,6 +118,8 @@ pub(super) struct ScriptHost<'h, 's, 'w, 'g, 'c> {
     shown: Option<Arc<SlowScript>>,
     /// Answers other clients once the threshold has passed.
     busy_replies: Option<BusyReplies>,
+    /// How long the script had run when it last answered the pings of other nodes.
+    answered_pings: Duration,
 }
 
 impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
@@ -170,6 +174,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             provisional: None,
             shown: None,
             busy_replies: None,
+            answered_pings: Duration::ZERO,
         }
     }
 
@@ -412,10 +417,13 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         }
         let is_abandoned = &self.call.runner.server.node.scheduler.is_abandoned;
         if took >= self.threshold || is_abandoned.load(Ordering::Acquire) {
-            self.be_slow()
-        } else {
-            None
+            return self.be_slow();
         }
+        if took >= self.answered_pings + PINGS_PERIOD {
+            self.answered_pings = took;
+            super::busy_replies::answer_pings(self.call);
+        }
+        None
     }
 }
 

@@ -249,9 +249,11 @@ impl Links {
                 }
                 // Frames may cross the one with which this side closed the stream.
                 let link = LinkId(number);
-                let Some(channel) = channels.get_mut(&link).filter(|_| frame != Frame::Pong) else {
+                let Some(channel) = channels.get_mut(&link) else { continue };
+                if frame == Frame::Pong {
+                    channel.link.note_pong(now);
                     continue;
-                };
+                }
                 if channel.stream().is_none_or(|stream| stream.trunk != id) {
                     return Err(TrunkError("a frame is for another trunk").into());
                 }

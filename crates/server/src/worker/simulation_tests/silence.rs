@@ -67,27 +67,54 @@ fn a_pipeline_is_given_up_too_if_its_first_request_was_never_sent() {
 fn the_owner_learns_that_the_client_of_a_waiting_write_has_given_up() {
     for patience in [millis(50), seconds(2)] {
         let mut world = World::forwarding("");
-        world.ask(OWNER, "CLIENT PAUSE 600000 WRITE");
+        world.administer(OWNER, "CLIENT PAUSE 600000 WRITE");
         let impatient = world.send(ENTRY, "SET a old");
         world.advance(patience);
         world.hang_up(impatient);
-        world.ask(OWNER, "CLIENT UNPAUSE");
+        world.administer(OWNER, "CLIENT UNPAUSE");
         assert_eq!(world.ask(OWNER, "EXISTS a"), "0");
     }
 }
 
 #[test]
-fn a_paused_write_holds_no_other_client_and_is_cancelled_at_its_timeout() {
+fn a_paused_write_holds_no_other_client_and_waits_while_its_owner_answers() {
     let mut world = World::forwarding("forward-timeout 5000");
-    world.ask(OWNER, "SET a 1; CLIENT PAUSE 600000 WRITE");
+    world.ask(OWNER, "SET a 1");
+    world.administer(OWNER, "CLIENT PAUSE 600000 WRITE");
     let writer = world.send(ENTRY, "INCR a");
-    world.advance(millis(4900));
+    world.advance(seconds(20));
     assert_eq!(world.ask(ENTRY, "GET a"), "1");
     assert_eq!(world.replies(writer), "");
-    world.advance(millis(400));
+    world.administer(OWNER, "CLIENT UNPAUSE");
+    assert_eq!(world.read(writer), 2);
+}
+
+#[test]
+fn a_waiting_write_is_given_up_once_its_owner_has_been_silent_for_the_timeout() {
+    let mut world = World::forwarding("forward-timeout 5000");
+    world.ask(OWNER, "SET a 1");
+    world.administer(OWNER, "CLIENT PAUSE 600000 WRITE");
+    let writer = world.send(ENTRY, "INCR a");
+    world.advance(seconds(20));
+    world.freeze(OWNER);
+    world.advance(seconds(3));
+    assert_eq!(world.replies(writer), "");
+    world.advance(millis(2300));
     assert_eq!(world.replies(writer), "closed");
-    world.ask(OWNER, "CLIENT UNPAUSE");
+    world.resume(OWNER);
+    world.administer(OWNER, "CLIENT UNPAUSE");
     assert_eq!(world.ask(ENTRY, "GET a"), "1");
+}
+
+#[test]
+fn publish_counts_the_subscribers_of_a_silent_node_without_waiting_for_it() {
+    let mut world = World::two_shards("forward-port 6379");
+    let listener = world.connect(SPARE);
+    world.ask(listener, "SUBSCRIBE room");
+    world.freeze(SPARE);
+    let publishers = [ENTRY, OWNER].map(|node| world.send(node, "PUBLISH room 1"));
+    world.settle();
+    assert_eq!(publishers.map(|client| world.replies(client)), ["1", "1"]);
 }
 
 #[test]

@@ -130,10 +130,6 @@ pub fn reduced(
                     || line.starts_with('#')
                     || line.starts_with("@conn");
                 left_out += usize::from(!stays);
-                // The reply misses the subscribers of a third node.
-                if stays && is_one_shard && line.starts_with("PUBLISH ") {
-                    text.push_str("@shape ");
-                }
                 text.extend([if stays { line } else { "" }, "\n"]);
             }
         }

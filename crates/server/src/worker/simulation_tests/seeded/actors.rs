@@ -113,7 +113,7 @@ impl Actor {
                 0 => self.expect(run, "MSET {a}x 1 {b}x 1 {c}x 1", "OK"),
                 1 => self.send(run, "SCAN 0 MATCH none COUNT 20000", Due::Anything),
                 2 => self.send(run, "PUBLISH news text", Due::Anything),
-                3 if run.has_exclusive => self.expect(run, "CLIENT UNPAUSE", "OK"),
+                3 if run.has_exclusive => self.expect(run, "CLIENT NO-EVICT OFF", "OK"),
                 3 if !run.is_cluster() => {
                     self.expect(run, "MULTI", "OK");
                     TAGS.iter().for_each(|tag| self.expect(run, &long_request(tag), "QUEUED"));

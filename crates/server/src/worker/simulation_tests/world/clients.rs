@@ -62,6 +62,13 @@ impl World {
         client
     }
 
+    /// Sends a command that the forwarding port refuses to a node's usual port.
+    pub fn administer(&mut self, node: Node, request: &str) {
+        let client = self.connect_to(node, Service::Resp);
+        self.ask(client, request);
+        self.hang_up(client);
+    }
+
     /// Sends requests, and lets the servers do all that takes no time.
     pub fn send(&mut self, sender: impl Sender, requests: &str) -> Client {
         let client = self.write(sender, requests);

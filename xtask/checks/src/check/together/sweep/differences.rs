@@ -28,13 +28,15 @@ const IN_TRANSACTION: &str = "In a forwarded transaction";
 const QUEUEING: &str = "The owner refuses a queued command";
 const IN_SCRIPT: &str = "In a script or function";
 const UNDECLARED: &str = "An undeclared key of another shard";
-const RECEIVERS: &str = "Subscribers on other nodes";
-const ONE_NODE: &str = "Administration";
+const ADMINISTRATION: &str = "A change of one node";
+const RECEIVERS: &str = "A message from a script on another shard";
+const ONE_NODE: &str = "A view of one node";
 
 /// A part of an error's text, and the situation that it shows.
 const ERRORS: &[(&str, &str)] = &[
     ("cannot be part of a forwarded transaction", IN_TRANSACTION),
     ("would cover only one node", IN_SCRIPT),
+    ("would reach only one node", ADMINISTRATION),
     ("non local key", UNDECLARED),
     ("CROSSSLOT ", CROSS_SLOT),
     ("denied in Cluster mode", PATTERNS),
@@ -54,6 +56,8 @@ const REFUSALS: &[&str] = &[
     "XREADGROUP GROUP 1 1 STREAMS a b 0 0",
     "MIGRATE 127.0.0.1 0 \"\" 0 1 KEYS a b",
     "EVAL \"return redis.call('GET', 'b')\" 0",
+    // The sweep sends no SHUTDOWN. This one would stop no server.
+    "SHUTDOWN ABORT",
 ];
 
 /// Commands whose replies differ from those of a lone server, although they are no errors.
@@ -74,12 +78,11 @@ const REPLICA: usize = 2;
 /// The last one leaves its server without memory.
 #[rustfmt::skip]
 const PROBES: &[Probe] = &[
-    Probe { situation: RECEIVERS, command: "publish", other: "SUBSCRIBE b", other_node: REPLICA, own: "PUBLISH b 1" },
-    Probe { situation: RECEIVERS, command: "spublish", other: "SSUBSCRIBE b", other_node: REPLICA, own: "SPUBLISH b 1" },
-    Probe { situation: ONE_NODE, command: "acl", other: "ACL SETUSER new", other_node: OWNER, own: "ACL DELUSER new" },
-    Probe { situation: ONE_NODE, command: "client", other: "CLIENT SETNAME x", other_node: OWNER, own: "CLIENT KILL NAME x" },
+    Probe { situation: ONE_NODE, command: "publish", other: "SUBSCRIBE b", other_node: REPLICA, own: "PUBLISH b 1" },
+    Probe { situation: ONE_NODE, command: "spublish", other: "SSUBSCRIBE b", other_node: REPLICA, own: "SPUBLISH b 1" },
+    Probe { situation: RECEIVERS, command: "publish", other: "SUBSCRIBE b", other_node: REPLICA, own: "EVAL return(redis.call([[PUBLISH]],[[b]],1)) 1 a" },
+    Probe { situation: ONE_NODE, command: "acl", other: "ACL SETUSER new", other_node: OWNER, own: "ACL GETUSER new" },
     Probe { situation: ONE_NODE, command: "config", other: "CONFIG SET hz 7", other_node: OWNER, own: "CONFIG GET hz" },
-    Probe { situation: ONE_NODE, command: "debug", other: "SET b 1", other_node: OWNER, own: "DEBUG DIGEST-VALUE b" },
     Probe { situation: QUEUEING, command: "multi", other: "CONFIG SET maxmemory 1", other_node: OWNER, own: "MULTI ; SET b 1" },
 ];
 
@@ -128,7 +131,9 @@ pub fn probe(launcher: &Launcher, references: &[Reference]) -> Result<BTreeSet<D
     }
     for Probe { situation, command, other, other_node, own } in PROBES {
         let replies = |node: &Node, own_node: &Node| {
-            let mut other_client = connect(node)?;
+            // Only a node's own port takes a change of that node.
+            let mut other_client =
+                if *other_node == OWNER { node.connect()? } else { connect(node)? };
             play(&mut other_client, other)?;
             play(&mut connect(own_node)?, own)
         };

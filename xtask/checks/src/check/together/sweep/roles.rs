@@ -165,6 +165,7 @@ const OF_PORTS: &[Refusal] = &[
     refusal("unknown command", &[Sentinel], any),
 ];
 const IN_CLUSTER: &[Refusal] = &[
+    refusal("would reach only one node", &[Forwarding, Reader], |case| !case.writes),
     refusal("not allowed in cluster mode", RESP, |case| case.command == "swapdb"),
     refusal("denied in Cluster mode", &[Usual], |case| case.command.starts_with("sort")),
 ];

@@ -39,6 +39,7 @@ const LINES: &[(&str, Check, &str)] = &[
     ("client|kill", Success, "CLIENT KILL ID 999999999"),
     ("client|pause", Success, "CLIENT PAUSE 0 WRITE"),
     ("client|reply", Success, "CLIENT REPLY ON"),
+    ("client|subscribers", Answered, "CLIENT SUBSCRIBERS none 0"),
     ("cluster|slot-stats", InCluster, "CLUSTER SLOT-STATS SLOTSRANGE 0 1 ; CLUSTER SLOT-STATS ORDERBY key-count"),
     ("command|getkeys", Success, "COMMAND GETKEYS GET 1"),
     ("command|getkeysandflags", Success, "COMMAND GETKEYSANDFLAGS GET 1"),
