@@ -51,7 +51,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ENTRY,
         since: "0.1.0",
         summary: "Returns a cached value with its state, and gives one caller the token to load it.",
-        usage: "key [LEASE milliseconds] [WAIT milliseconds | WAITUNTIL unix-time-milliseconds | SHARE milliseconds] [DETAILS <PLAIN | LZ4>]",
+        usage: "key [LEASE milliseconds] [WAIT milliseconds | WAITUNTIL unix-time-milliseconds | SHARE milliseconds] [DETAILS <PLAIN | LZ4>] [WITHTAGS]",
         ..Command::data(
             Group::String,
             get,
@@ -179,6 +179,7 @@ struct Form {
     /// The reply ends with the age and the ID of a lease.
     has_lease: bool,
     details: Option<Details>,
+    with_tags: bool,
     /// The most bytes that are decompressed.
     limit: usize,
 }
@@ -192,9 +193,9 @@ fn begin_answer<'o>(
     form: Form,
     write_value: impl FnOnce(&mut Reply<'o>, &[u8]),
 ) -> Result<(), CommandError> {
-    let body = match head.kind {
-        TAGGED_VALUE | TAGGED_ABSENT => names::skip(body).ok_or(UNREADABLE)?,
-        _ => body,
+    let (tags, body) = match head.kind {
+        TAGGED_VALUE | TAGGED_ABSENT => (body, names::skip(body).ok_or(UNREADABLE)?),
+        _ => (&b""[..], body),
     };
     let is_absent = matches!(head.kind, ABSENT | TAGGED_ABSENT);
     let stays_packed =
@@ -210,7 +211,7 @@ fn begin_answer<'o>(
         false => b"$5\r\nstale\r\n",
     });
     if form.details.is_some() {
-        reply.array(3);
+        reply.array(3 + usize::from(form.with_tags));
         reply.integer(head.fresh_until.saturating_sub(now).min(NEVER).cast_signed());
         reply.bulk(if stays_packed { b"lz4" } else { b"plain" });
     }
@@ -218,6 +219,10 @@ fn begin_answer<'o>(
         reply.null();
     } else {
         write_value(reply, &value);
+    }
+    if form.with_tags {
+        reply.array(names::of_body(tags).count());
+        names::of_body(tags).for_each(|name| reply.bulk(name));
     }
     Ok(())
 }
@@ -245,9 +250,9 @@ pub fn answer_hit<'o>(
     let left = head.fresh_until.saturating_sub(now);
     let is_answered = left > head.fresh_until.saturating_sub(head.stored) / 4
         && head.is_servable(now, keyspace) == Ok(true)
-        && GetOptions::parse(args, now).is_ok_and(|GetOptions { details, .. }| {
+        && GetOptions::parse(args, now).is_ok_and(|GetOptions { details, with_tags, .. }| {
             // No decompressed value is within a limit of 0.
-            let form = Form { has_lease: false, details, limit: 0 };
+            let form = Form { has_lease: false, details, with_tags, limit: 0 };
             begin_answer(reply, (head, body), now, form, write_value).is_ok()
         });
     if is_answered {
@@ -262,7 +267,12 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let (keyspace, only_reads) = (ctx.keys.keyspace(), options.lease_ms == 0);
     let entry = ctx.keys.read_string(key)?.map(parts).transpose()?;
     let head = entry.map(|(head, _)| head);
-    let form = Form { has_lease: false, details: options.details, limit: ctx.settings.text_max };
+    let form = Form {
+        has_lease: false,
+        details: options.details,
+        with_tags: options.with_tags,
+        limit: ctx.settings.text_max,
+    };
     if let Some(share_ms) = options.share_ms
         && let Some(entry @ (head, _)) = entry
         && head.is_leased(now)

@@ -25,6 +25,8 @@ pub(super) struct GetOptions {
     pub(super) share_ms: Option<u64>,
     /// The caller wants the value together with its encoding and the time for which it stays fresh.
     pub(super) details: Option<Details>,
+    /// The details end with the entry's tags, which a value that is built from it must inherit.
+    pub(super) with_tags: bool,
 }
 
 /// The encodings that a caller can read.
@@ -61,8 +63,15 @@ impl GetOptions {
             is_repeated: false,
             share_ms: None,
             details: None,
+            with_tags: false,
         };
-        for at in (2..args.len()).step_by(2) {
+        let mut at = 2;
+        while at < args.len() {
+            if args.is(at, "WITHTAGS") {
+                options.with_tags = true;
+                at += 1;
+                continue;
+            }
             if args.is(at, "LEASE") {
                 options.lease_ms = number(args, at, "LEASE", 0, LEASE_MAX_MS)?;
             } else if args.is(at, "WAIT") {
@@ -77,6 +86,10 @@ impl GetOptions {
             } else {
                 return Err(CommandError::SYNTAX);
             }
+            at += 2;
+        }
+        if options.with_tags && options.details.is_none() {
+            return Err(CommandError::text("ERR WITHTAGS needs the option DETAILS"));
         }
         if options.share_ms.is_some() && (options.wait_until != 0 || options.lease_ms == 0) {
             return Err(CommandError::text(
@@ -92,6 +105,7 @@ impl GetOptions {
         [args.at(0), args.at(1), b"LEASE", lease.as_bytes(), b"WAITUNTIL", until.as_bytes()]
             .into_iter()
             .chain(self.details.into_iter().flat_map(|it| [&b"DETAILS"[..], it.word()]))
+            .chain(self.with_tags.then_some(&b"WITHTAGS"[..]))
             .map(<[u8]>::to_vec)
             .collect()
     }

@@ -26,7 +26,7 @@ impl<'b> Selection<'b> {
     /// # Errors
     /// They have neither form, or exceed a limit.
     pub fn parse(words: &'b [&'b [u8]]) -> Result<Selection<'b>, CommandError> {
-        match words {
+        match words.get(..2).filter(|_| keeps_shared(words)).unwrap_or(words) {
             [option, pattern] if option.eq_ignore_ascii_case(b"MATCH") => {
                 Ok(Selection::Pattern(pattern))
             }
@@ -34,10 +34,15 @@ impl<'b> Selection<'b> {
                 names::encode(tags).map(|_| Selection::Tags(tags)).ok_or(BAD_TAGS)
             }
             _ => Err(CommandError::text(
-                "ERR CACHE.INVALIDATE takes either MATCH pattern, or TAGS tag [tag ...]",
+                "ERR CACHE.INVALIDATE takes either MATCH pattern [KEEPSHARED], or TAGS tag [tag ...]",
             )),
         }
     }
+}
+
+/// Whether the words after the command's name spare the keys that regions share, as a flush does.
+pub fn keeps_shared(words: &[&[u8]]) -> bool {
+    matches!(words, [option, _, last] if option.eq_ignore_ascii_case(b"MATCH") && last.eq_ignore_ascii_case(b"KEEPSHARED"))
 }
 
 /// The bytes with which every key begins that matches a pattern.

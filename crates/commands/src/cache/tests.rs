@@ -218,3 +218,13 @@ fn a_read_without_a_lease_changes_nothing() {
     harness.script(&[("CACHE.GET k LEASE 0", "*3 $5 stale $1 v $-1")]);
     assert_eq!(harness.effects, "");
 }
+
+#[test]
+fn the_details_end_with_the_tags_on_request() {
+    let mut harness = CommandHarness::new();
+    harness.script(&[
+        ("CACHE.SET k v TTL 1000", ":1"),
+        ("CACHE.GET k DETAILS PLAIN WITHTAGS", "*3 $3 hit *4 :1000 $5 plain $1 v *0 $-1"),
+        ("CACHE.GET k WITHTAGS", "-ERR WITHTAGS needs the option DETAILS"),
+    ]);
+}

@@ -46,7 +46,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "cache.invalidate",
             arity: -3,
             summary: "Deletes the keys that match a pattern, or the entries with a tag, on all shards.",
-            usage: "<MATCH pattern | TAGS tag [tag ...]>",
+            usage: "<MATCH pattern [KEEPSHARED] | TAGS tag [tag ...]>",
             ..DELETES.with(
                 Rules::at(Route::EverySlot)
                     .forwarding(Forwarding::Invalidate)
@@ -104,7 +104,8 @@ fn invalidate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
     if awaits_index(call, selection) {
         return Ok(());
     }
-    let sweep = earlier.unwrap_or_else(|| Sweep::begin(call, selection, SlotSet::all()));
+    let sweep =
+        earlier.unwrap_or_else(|| Sweep::begin(call, selection, args.from(1), SlotSet::all()));
     if let Some((slots, deleted)) = sweep.resume(call, Duration::MAX)? {
         invalidations::record(
             &call.runner.server.node,
@@ -133,7 +134,7 @@ fn part(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError>
             return Ok(());
         }
         let earlier = earlier.and_then(|sweep| sweep.within(&served));
-        let sweep = earlier.unwrap_or_else(|| Sweep::begin(call, selection, served));
+        let sweep = earlier.unwrap_or_else(|| Sweep::begin(call, selection, args.from(3), served));
         // The two ends of a migration must each cover all that they are asked for.
         let limit = if step == Step::Owned { PART_TIME } else { Duration::MAX };
         let Some((slots, deleted)) = sweep.resume(call, limit)? else { return Ok(()) };

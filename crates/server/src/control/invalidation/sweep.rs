@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use larder_base::{Rng, Slot, SlotSet, glob, number};
-use larder_commands::cache::selection::Selection;
+use larder_commands::cache::selection::{Selection, keeps_shared};
 use larder_commands::{Args, CommandError};
 use larder_engine::restrictions::Restriction;
 use larder_protocol::{Reply, Version};
@@ -42,6 +42,7 @@ pub(super) struct Sweep {
 enum Search {
     Pattern {
         pattern: Vec<u8>,
+        keeps_shared: bool,
         /// The slot of all matches, if the pattern has a fixed hash tag.
         only: Option<Slot>,
         /// SCAN's cursor within the present slot, or 0 at its start.
@@ -60,12 +61,14 @@ impl Sweep {
     pub(super) fn begin(
         call: &Call<'_, '_, '_>,
         selection: Selection<'_>,
+        words: &[&[u8]],
         slots: SlotSet,
     ) -> Sweep {
         let index = call.runner.server.node.engine.keyspace.tags();
         let search = match selection {
             Selection::Pattern(pattern) => Search::Pattern {
                 pattern: pattern.to_vec(),
+                keeps_shared: keeps_shared(words),
                 only: slot_of_pattern(pattern),
                 cursor: 0,
             },
@@ -121,7 +124,8 @@ impl Sweep {
     fn step(&mut self, call: &mut Call<'_, '_, '_>, slot: Slot) -> Result<(), CommandError> {
         let server = call.runner.server;
         match &mut self.search {
-            Search::Pattern { pattern, only, cursor } => {
+            Search::Pattern { pattern, keeps_shared, only, cursor } => {
+                let (regions, db) = (&server.node.engine.regions, call.session.db);
                 let is_wanted =
                     |it: Slot| only.is_none_or(|only| only == it) && self.slots.contains(it);
                 if !is_wanted(slot) {
@@ -136,7 +140,8 @@ impl Sweep {
                     // UNLINK expires the keys that are due, and tells the replicas.
                     view.set_expiry_mode(ExpiryMode::Keep);
                     let matches = |it: RecordRef<'_>| {
-                        pattern[..] == *b"*" || glob::matches(pattern, it.key())
+                        (pattern[..] == *b"*" || glob::matches(pattern, it.key()))
+                            && !(*keeps_shared && regions.is_shared(db, it.key()))
                     };
                     let (mut keys, from) = (Vec::new(), *cursor | u64::from(slot.get()));
                     *cursor = view.scan_until(slot.get(), from, STEP_KEYS, matches, |key| {

@@ -36,8 +36,12 @@ pub fn skip(body: &[u8]) -> Option<&[u8]> {
 
 /// The tags of a string, as far as they are readable. A string that is not an entry with tags has none.
 pub fn of_entry(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let body = text.get(HEAD..).filter(|_| is_tagged(text));
-    let (count, mut rest) = body.and_then(begin).unwrap_or_default();
+    of_body(text.get(HEAD..).filter(|_| is_tagged(text)).unwrap_or_default())
+}
+
+/// The tags at the start of a body, as far as they are readable.
+pub fn of_body(body: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let (count, mut rest) = begin(body).unwrap_or_default();
     (0..count).map_while(move |_| next(&mut rest))
 }
 
