@@ -71,10 +71,11 @@ impl Named {
     }
 }
 
-async fn open(name: &str, port: &str, json: &str) -> Result<(Cache<u64>, Policy), Failure> {
+async fn open(port: &str, json: &str) -> Result<(Client, Policy), Failure> {
     let options: serde_json::Value = serde_json::from_str(json)?;
     let seconds = |name| options.get(name)?.as_f64().map(Duration::from_secs_f64);
-    let mut policy = Policy::new(seconds("ttl").unwrap_or(LONG)).absent(LONG).timeout(LONG);
+    let mut policy =
+        Policy::new(seconds("ttl").unwrap_or(LONG)).absent(LONG).timeout(LONG).max_wait(LONG);
     if let Some(max_wait) = seconds("max_wait") {
         policy = policy.max_wait(max_wait).stale_while_revalidate(LONG);
     }
@@ -83,7 +84,7 @@ async fn open(name: &str, port: &str, json: &str) -> Result<(Cache<u64>, Policy)
         config = config.login(Some(user), user);
     }
     let client = Client::connect(config.timeout(LONG).connect_timeout(LONG)).await?;
-    Ok((CacheOptions::new(name).patience(LONG).open(&client), policy))
+    Ok((client, policy))
 }
 
 async fn report(callers: JoinSet<String>) {
@@ -97,6 +98,7 @@ async fn main() -> Result<(), Failure> {
     let (sender, receiver) = mpsc::channel::<String>(16);
     let answers: Answers = Arc::new(Mutex::new(receiver));
     let mut opened: Option<Cache<u64>> = None;
+    let mut values: Option<Cache<serde_json::Value>> = None;
     let mut policy = Policy::new(LONG);
     let mut calls: HashMap<String, (mpsc::Sender<String>, AbortHandle)> = HashMap::new();
     for line in std::io::stdin().lines() {
@@ -104,8 +106,10 @@ async fn main() -> Result<(), Failure> {
         let words: Vec<&str> = line.split_whitespace().collect();
         match (words.as_slice(), opened.clone()) {
             (["open", name, port, json], _) => {
-                let (cache, chosen) = open(name, port, json).await?;
-                (opened, policy) = (Some(cache), chosen);
+                let (client, chosen) = open(port, json).await?;
+                opened = Some(CacheOptions::new(name).patience(LONG).open(&client));
+                values = Some(CacheOptions::new(name).patience(LONG).open(&client));
+                policy = chosen;
             }
             (["call", id, keys @ ..], Some(cache)) => {
                 let (sender, receiver) = mpsc::channel(1);
@@ -126,6 +130,16 @@ async fn main() -> Result<(), Failure> {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
                 drop(sender);
+            }
+            (["copy", from, to], _) => {
+                let (values, policy) = (values.as_ref().ok_or("no cache")?, &policy);
+                match values.get(from, policy).await?.and_then(|found| found.value) {
+                    Some(value) => drop(values.put(to, (*value).clone(), 0, policy).await?),
+                    None => {
+                        println!("missing");
+                        continue;
+                    }
+                }
             }
             (["waits"], Some(cache)) => {
                 println!("{}", cache.stats().waits);

@@ -116,10 +116,29 @@ impl Backlog {
         });
     }
 
+    /// Keys may be secrets, such as those of sessions, so only their number is logged.
+    pub(crate) fn report_loss(&self) {
+        let state = self.state.lock();
+        let (keys, caches) = (state.keys.len(), state.slots.len());
+        if keys + caches > 0 {
+            tracing::error!(
+                keys,
+                caches,
+                "failed invalidations are lost, so their entries stay until their TTLs end"
+            );
+        }
+    }
+
     fn edit(&self, edit: impl FnOnce(&mut State)) {
         let mut state = self.state.lock();
         edit(&mut state);
         self.used.store(!state.keys.is_empty() || !state.slots.is_empty(), Ordering::Release);
+    }
+}
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        self.report_loss();
     }
 }
 

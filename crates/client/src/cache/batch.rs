@@ -16,6 +16,7 @@ use super::entry::TagStamp;
 use super::flight::Flight;
 use super::lease::{FAILED_PAUSE, Held, Holder, Unused};
 use super::loading::loader_error;
+use super::parts::{Inheritance, Inherited};
 use super::policy::Policy;
 use super::reading::{Lease, Seen};
 use super::storing::{Encoded, panicked};
@@ -52,6 +53,8 @@ struct Batch<'k, K, V> {
     /// The wait of a key that has not been looked at.
     start: Wait,
     waits: HashMap<usize, Wait>,
+    /// The load whose loader reads this batch.
+    heir: Option<Arc<Inheritance>>,
 }
 
 /// The right of a batch to load keys whose leases others hold.
@@ -106,6 +109,7 @@ impl<V: Cached> Cache<V> {
         let mut batch = Batch {
             start: Wait::new(policy, Instant::now()),
             waits: HashMap::new(),
+            heir: self.bequeath_tags(policy).await,
             keys,
             whole: keys.iter().map(|key| self.shared.key(key.as_ref(), 0)).collect(),
             values: keys.iter().map(|key| self.queued(key.as_ref(), policy)?.value).collect(),
@@ -158,7 +162,7 @@ impl<V: Cached> Cache<V> {
             let Some(wait) = batch.waits.get(&key.at) else { continue };
             if key.is_contended {
                 wait.warn_if_long(shared);
-                is_alone |= wait.alone_at(false).is_some_and(|at| at <= Instant::now());
+                is_alone |= wait.alone_at(false) <= Instant::now();
             }
             if wait.gives_up() {
                 flights.extend(shared.flights.crowd(&key.whole).lead(Some(began)));
@@ -166,8 +170,7 @@ impl<V: Cached> Cache<V> {
         }
         flights.iter().for_each(|flight| flight.begin_load(policy.wait_limit(), true));
         let permit = if is_alone && flights.is_empty() { batch.start.permit(shared) } else { None };
-        let is_late = policy.wait_limit().is_none() && began.elapsed() >= policy.timeout / 4;
-        (is_late || !flights.is_empty() || permit.is_some()).then_some((flights, permit))
+        (!flights.is_empty() || permit.is_some()).then_some((flights, permit))
     }
 
     /// Takes over the values that may be served, and returns the other places.
@@ -183,6 +186,7 @@ impl<V: Cached> Cache<V> {
                 (Some(found), Some(place)) => {
                     self.shared.counters.hits.add(1);
                     *place = found.value;
+                    batch.bequeath(&found.inherited);
                 }
                 _ => missed.push((at, seen)),
             }
@@ -256,7 +260,10 @@ impl<V: Cached> Cache<V> {
         let started = Instant::now();
         let keys =
             missing.iter().filter_map(|missing| batch.keys.get(missing.at).cloned()).collect();
+        let inheritance = outer.inheritance.clone();
         let outcome = outer.spawn(load(keys)).await.map_err(panicked);
+        let inherited = inheritance.finish();
+        batch.bequeath(&inherited);
         let load_time = started.elapsed();
         let loaded = outcome.and_then(|found| found.map_err(|error| loader_error(error.into())));
         let encoded = match loaded.map(|found| batch.take_loaded(missing, found)) {
@@ -277,7 +284,8 @@ impl<V: Cached> Cache<V> {
                 return Err(error);
             }
         };
-        let stores = missing.iter().zip(encoded).filter_map(|(missing, encoded)| {
+        let stores = missing.iter().zip(encoded).filter_map(|(missing, mut encoded)| {
+            encoded.inherited = inherited.clone();
             Some(self.store_one(missing.lease()?, encoded, policy, stamps.clone(), load_time))
         });
         let stores: Vec<_> = stores.collect();
@@ -299,6 +307,14 @@ impl<V: Cached> Cache<V> {
             self.fill(lease, &entry, ttl).await;
         } else {
             self.shared.store.release(lease, FAILED_PAUSE).await;
+        }
+    }
+}
+
+impl<K, V> Batch<'_, K, V> {
+    fn bequeath(&self, inherited: &Inherited) {
+        if let Some(heir) = &self.heir {
+            heir.add(inherited.parts());
         }
     }
 }

@@ -19,6 +19,8 @@ const RAW: u8 = 1;
 const CUSTOM: u8 = 2;
 /// What a program in any language stored with CACHE.SET. It is read in the format that this cache writes.
 const UNTYPED: u8 = 3;
+/// The start of a value of Python or Node that has types which JSON lacks, such as a decimal.
+const TYPED: &[u8] = b"\0typed";
 
 /// The error of a [`Codec`].
 pub type CodecError = Box<dyn StdError + Send + Sync>;
@@ -74,6 +76,7 @@ impl<V: Cached> Encoding<V> {
             }
             UNTYPED => match &self.0 {
                 Some(codec) => codec.decode(bytes),
+                None if bytes.starts_with(TYPED) => Err("it has types of Python or Node".into()),
                 None => from_bytes(bytes).map_or_else(|| self.decode(JSON, bytes), Ok),
             },
             _ => Err(format!("its format {format} is not known to this version").into()),
@@ -183,6 +186,7 @@ mod tests {
         assert_eq!(through(&bytes.clone().into_boxed_slice()).unwrap()[..], bytes);
         assert!(Encoding::<String>(None).decode(RAW, b"\"text\"").is_err());
         assert_eq!(Encoding::<String>(None).decode(UNTYPED, b"\"text\"").unwrap(), "text");
+        assert!(Encoding::<Vec<u8>>(None).decode(UNTYPED, b"\0typed[]").is_err());
     }
 
     #[test]

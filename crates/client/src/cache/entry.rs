@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 
+use super::parts::Inherited;
 use super::policy::Compression;
 
 /// The first bytes of every entry: a letter and the format's version.
@@ -15,6 +16,8 @@ pub(super) const HEAD: usize = 56;
 pub(super) const LEASE_AT: usize = 4;
 /// The token of a lease whose holder failed: until its end an old value may be served without another try.
 pub(super) const FAILED: u64 = u64::MAX;
+/// The length of a tag's place after the head.
+const PLACE: usize = 16;
 /// No entry claims to be larger when unpacked.
 const UNPACKED_MAX: usize = 1 << 30;
 
@@ -71,6 +74,8 @@ pub(super) type TagStamp = (u64, u64);
 pub(super) struct Entry {
     pub(super) head: Head,
     pub(super) tags: Vec<TagStamp>,
+    /// They fill further places of tags, after one that has the hash 0 and their length.
+    pub(super) inherited: Inherited,
     /// The tags that the server indexes.
     pub(super) names: Vec<Bytes>,
     pub(super) body: Bytes,
@@ -134,13 +139,17 @@ impl Head {
 
 impl Entry {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(HEAD + self.tags.len() * 16 + self.body.len());
-        let tags = u32::try_from(self.tags.len()).unwrap_or(u32::MAX);
-        Head { tags, ..self.head }.encode(&mut out);
-        for (name, stamp) in &self.tags {
+        let mut inherited = self.inherited.encode();
+        let mark = (!inherited.is_empty()).then_some((0, inherited.len() as u64));
+        inherited.resize(inherited.len().next_multiple_of(PLACE), 0);
+        let places = self.tags.len() + usize::from(mark.is_some()) + inherited.len() / PLACE;
+        let mut out = Vec::with_capacity(HEAD + places * PLACE + self.body.len());
+        Head { tags: u32::try_from(places).unwrap_or(u32::MAX), ..self.head }.encode(&mut out);
+        for (name, stamp) in self.tags.iter().chain(&mark) {
             out.extend_from_slice(&name.to_be_bytes());
             out.extend_from_slice(&stamp.to_be_bytes());
         }
+        out.extend_from_slice(&inherited);
         out.extend_from_slice(&self.body);
         out
     }
@@ -148,16 +157,23 @@ impl Entry {
     /// Nothing if the bytes are no entry of ours.
     pub(super) fn decode(bytes: &Bytes) -> Option<Self> {
         let head = Head::decode(bytes)?;
-        let end = HEAD + usize::try_from(head.tags).ok()? * 16;
-        let word = |bytes: &[u8]| Some(u64::from_be_bytes(bytes.try_into().ok()?));
-        let tags = bytes.get(HEAD..end)?.chunks_exact(16).map(|tag| {
-            let (name, stamp) = tag.split_at_checked(8)?;
-            Some((word(name)?, word(stamp)?))
-        });
+        let end = HEAD + usize::try_from(head.tags).ok()? * PLACE;
+        let (mut places, mut tags, mut inherited) =
+            (bytes.get(HEAD..end)?, Vec::new(), Inherited::Nothing);
+        while let Some((name, rest)) = places.split_first_chunk() {
+            let (stamp, rest) = rest.split_first_chunk()?;
+            let (name, stamp) = (u64::from_be_bytes(*name), u64::from_be_bytes(*stamp));
+            if name == 0 {
+                inherited = Inherited::decode(rest.get(..usize::try_from(stamp).ok()?)?)?;
+                break;
+            }
+            tags.push((name, stamp));
+            places = rest;
+        }
         let mut body = bytes.slice(end..);
         let has_names = *bytes.get(MAGIC.len())? >= NAMED_KINDS;
         let names = if has_names { take_names(&mut body)? } else { Vec::new() };
-        Some(Self { head, tags: tags.collect::<Option<_>>()?, names, body })
+        Some(Self { head, tags, inherited, names, body })
     }
 }
 
@@ -271,7 +287,13 @@ mod tests {
             until: 1_800_000_090_000,
             ..Head::new(Kind::Chunked)
         };
-        Entry { head, tags: vec![(1, 2), (3, u64::MAX)], names: Vec::new(), body: "body".into() }
+        Entry {
+            head,
+            tags: vec![(1, 2), (3, u64::MAX)],
+            inherited: Inherited::Nothing,
+            names: Vec::new(),
+            body: "body".into(),
+        }
     }
 
     #[test]
@@ -287,6 +309,24 @@ mod tests {
             Entry::decode(&"just a text that somebody else has put there, long enough".into()),
             None
         );
+    }
+
+    #[test]
+    fn seeded_inherited_tags_come_back_and_damage_is_no_panic() {
+        let mut rng = larder_base::Rng::new(3);
+        for _ in 0..2000 {
+            let parts: super::super::parts::Parts = (0..rng.below(5))
+                .map(|_| (vec![b'k'; rng.below_usize(40)], rng.next_u64()))
+                .collect();
+            let written = Entry { inherited: parts.into(), ..entry() };
+            let mut bytes = written.encode();
+            let read = Entry::decode(&bytes.clone().into()).unwrap();
+            assert_eq!(Entry { head: written.head, ..read }, written);
+            let at = rng.below_usize(bytes.len());
+            bytes[at] = rng.next_u64().to_le_bytes()[0];
+            let len = bytes.len();
+            assert!(Entry::decode(&bytes.into()).is_none_or(|it| it.body.len() < len));
+        }
     }
 
     #[test]

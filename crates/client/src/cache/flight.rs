@@ -135,10 +135,10 @@ impl<V> Crowd<V> {
 
 impl<V> Flight<V> {
     /// Notes that the loader starts now, and is overdue after `max_wait`.
-    pub(super) fn begin_load(&self, max_wait: Option<Duration>, is_second: bool) {
+    pub(super) fn begin_load(&self, max_wait: Duration, is_second: bool) {
         let now = Instant::now();
         self.change(|it| {
-            it.exclusive_until = max_wait.map(|wait| now + wait);
+            it.exclusive_until = Some(now + max_wait);
             it.second_since = is_second.then_some(now);
         });
     }

@@ -19,6 +19,8 @@ use super::store::Store;
 
 /// The pause between two tries of a failed invalidation.
 const RETRY: Duration = Duration::from_millis(250);
+/// For this long, [`Client::close`] waits for a server that cannot be reached.
+const LAST_TRY: Duration = Duration::from_secs(5);
 /// Keys that are sent together.
 const PAGE: usize = 256;
 /// The time that a server gets for a pass over all its keys.
@@ -78,6 +80,26 @@ async fn attend(client: Weak<Inner>) {
     }
 }
 
+impl Client {
+    /// Sends the invalidations that have failed so far, and waits up to 5 seconds for that. Call it before the process exits.
+    /// What cannot be sent is logged, as it is when the last clone of a client is dropped. Other clones stay usable.
+    pub async fn close(self) -> Result<()> {
+        let store = Store::new(self.clone(), true, self.inner.config.timeout);
+        let send = async {
+            while self.inner.backlog.is_used() {
+                store.sibling().repeat_backlog().await;
+                if self.inner.backlog.is_used() {
+                    tokio::time::sleep(RETRY).await;
+                }
+            }
+        };
+        tokio::time::timeout(LAST_TRY, send).await.map_err(|_| {
+            self.inner.backlog.report_loss();
+            Error::Timeout { address: "the cache server".into(), timeout: LAST_TRY, cause: None }
+        })
+    }
+}
+
 impl Store {
     /// Deletes entries, leases included.
     pub(super) async fn delete(&self, keys: &[impl AsRef<[u8]>]) -> Result<()> {
@@ -90,7 +112,7 @@ impl Store {
         deleted.map(|_| ())
     }
 
-    /// Deletes the entries that CACHE.SET has stored with a tag. Stamps must keep working where the server refuses that.
+    /// Deletes the entries that CACHE.SET has stored with a tag. Stamps must keep working where the servers lack that.
     pub(super) async fn invalidate_indexed(&self, name: &str) -> Result<()> {
         const UNSUPPORTED: [&str; 3] = ["unknown command", "unsupported command", "tags are off"];
         // No entry has a longer tag.
@@ -106,7 +128,7 @@ impl Store {
             Err(Error::Server(it)) if UNSUPPORTED.iter().any(|text| it.text().contains(text)) => {
                 Ok(())
             }
-            Err(error) if error.has_code("NOPERM") || error.has_code("MIXED") => {
+            Err(error) if error.has_code("MIXED") => {
                 tracing::warn!(%error, "entries that CACHE.SET has tagged were not invalidated");
                 Ok(())
             }

@@ -15,7 +15,8 @@ use super::change::Changed;
 use super::entry::{TagStamp, millis};
 use super::flight::{Crowd, Flight, Outcome};
 use super::lease::{FAILED_PAUSE, Held, Holder};
-use super::policy::{MAX_WAIT, Policy};
+use super::parts::Inherited;
+use super::policy::Policy;
 use super::reading::{Lease, Seen, Worth};
 use super::storing::{Encoded, panicked};
 use super::waiting::{Permit, Wait, is_in_loader};
@@ -107,6 +108,7 @@ impl<V: Cached> Cache<V> {
             version: change.version,
             age: Duration::ZERO,
             fresh_for: policy.ttl,
+            inherited: Inherited::Nothing,
         })
     }
 
@@ -118,6 +120,9 @@ impl<V: Cached> Cache<V> {
             return None;
         }
         let kept = shared.near.get(&shared.store.client.inner, key, max_stale)?;
+        if shared.is_part_invalidated(&kept.found.inherited) {
+            return None;
+        }
         shared.counters.near_hits.add(1);
         Some(kept.found.clone())
     }
@@ -133,8 +138,15 @@ impl<V: Cached> Cache<V> {
         L: Into<Loaded<V>> + Send + 'static,
         E: Into<Box<dyn StdError + Send + Sync>> + Send + 'static,
     {
-        let fetched = timeout(policy.timeout, self.fetch_in_time(&key, policy, load)).await;
-        fetched.unwrap_or(Err(CacheError::Timeout(policy.timeout)))
+        let fetch = async {
+            let heir = self.bequeath_tags(policy).await;
+            let found = self.fetch_in_time(&key, policy, load).await?;
+            if let Some(heir) = heir {
+                heir.add(found.inherited.parts());
+            }
+            Ok(found)
+        };
+        timeout(policy.timeout, fetch).await.unwrap_or(Err(CacheError::Timeout(policy.timeout)))
     }
 
     async fn fetch_in_time<F, L, E>(
@@ -163,7 +175,7 @@ impl<V: Cached> Cache<V> {
             return result.await.unwrap_or_else(ended);
         };
         if found.source == Source::Stale { &counters.stale_hits } else { &counters.hits }.add(1);
-        let is_overdue = |it: Holder| policy.wait_limit().is_some_and(|limit| it.age >= limit);
+        let is_overdue = |it: Holder| it.age >= policy.wait_limit();
         if matches!(seen.worth, Worth::Due | Worth::Revalidate) && seen.lease == Lease::Free
             || seen.worth == Worth::Revalidate && seen.holder.is_some_and(is_overdue)
         {
@@ -265,16 +277,16 @@ impl<V: Cached> Load<V> {
             self.flight = self.crowd.lead(Some(began));
             let is_crowded = self.crowd.state.receiver_count() > shared.max_fallback_loads;
             let mut alone_at = self.wait.alone_at(is_crowded);
-            if self.flight.is_none() && alone_at.is_some_and(|at| at <= now) {
-                (self.permit, alone_at) = (self.wait.permit(&shared), Some(now + POLL_MAX));
+            if self.flight.is_none() && alone_at <= now {
+                (self.permit, alone_at) = (self.wait.permit(&shared), now + POLL_MAX);
             }
             if self.flight.is_some() || self.permit.is_some() {
                 // The load that has made room may have left a result.
                 return changes.borrow().result_for(began);
             }
             self.note_wait();
-            let next = alone_at.into_iter().chain(overdue_at).min();
-            let _ = timeout(next.map_or(MAX_WAIT, |at| at - now), changes.changed()).await;
+            let next = overdue_at.map_or(alone_at, |at| at.min(alone_at));
+            let _ = timeout(next - now, changes.changed()).await;
         }
     }
 
@@ -338,8 +350,7 @@ impl<V: Cached> Load<V> {
 
     /// While the loader runs, tells its waiters of a value from elsewhere, and of the loss of the lease.
     async fn watch(&self, mut token: Option<u64>) -> Infallible {
-        let is_wanted = self.policy.wait_limit().is_some() && !self.seen.unusable;
-        let Some(flight) = self.flight.as_ref().filter(|_| is_wanted) else {
+        let Some(flight) = self.flight.as_ref().filter(|_| !self.seen.unusable) else {
             return std::future::pending().await;
         };
         loop {
@@ -471,14 +482,17 @@ impl<V: Cached> Load<V> {
         let task = async move { load().await.map(Into::into).map_err(|error| error.into()) };
         let keys = [self.crowd.key.to_vec()].into();
         let outer = self.wait.load_of(&self.cache.shared, keys, self.permit.clone());
+        let inheritance = outer.inheritance.clone();
         let (started, mut task) = (Instant::now(), AbortOnDrop(outer.spawn(task)));
         let Ok(loaded) = timeout(left, &mut task.0).await else {
             return Err(CacheError::Timeout(self.policy.timeout));
         };
         let loaded: Loaded<V> = loaded.map_err(panicked)?.map_err(loader_error)?;
-        let (found, took) = (self.fetched(&loaded), started.elapsed());
+        let (found, took) = (self.fetched(&loaded, inheritance.finish()), started.elapsed());
         let encode = move |cache: &Cache<V>, policy: &Policy| cache.encode(&loaded, policy);
-        Ok(Finished { found, took, encoded: self.cache.aside(&self.policy, encode).await?? })
+        let mut encoded = self.cache.aside(&self.policy, encode).await??;
+        encoded.inherited = found.inherited.clone();
+        Ok(Finished { found, encoded, took })
     }
 
     /// Stores a value under the lease. If that succeeds, returns a moment at which the value was still current.
@@ -490,6 +504,7 @@ impl<V: Cached> Load<V> {
         load_time: Duration,
     ) -> Option<Instant> {
         let (shared, policy) = (&self.cache.shared, &self.policy);
+        let inherited = encoded.inherited.clone();
         let (entry, ttl) = match self.cache.entry(encoded, policy, stamps.clone(), load_time).await
         {
             Ok(entry) => entry,
@@ -505,6 +520,7 @@ impl<V: Cached> Load<V> {
         let checked = Instant::now();
         if shared.is_invalidated(lease.key, policy)
             || shared.stamps(policy).await.ok() != Some(stamps)
+            || !self.cache.is_intact(&inherited, policy).await
         {
             shared.counters.superseded.add(1);
             shared.store.release(lease, Duration::ZERO).await;
@@ -513,13 +529,14 @@ impl<V: Cached> Load<V> {
         self.cache.fill(lease, &entry, ttl).await.then_some(checked)
     }
 
-    fn fetched(&self, loaded: &Loaded<V>) -> Fetched<V> {
+    fn fetched(&self, loaded: &Loaded<V>, inherited: Inherited) -> Fetched<V> {
         Fetched {
             value: loaded.value.clone(),
             source: Source::Loader,
             version: loaded.version,
             age: Duration::ZERO,
             fresh_for: loaded.ttl.unwrap_or(self.policy.ttl),
+            inherited,
         }
     }
 

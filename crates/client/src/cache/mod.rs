@@ -14,6 +14,7 @@ mod invalidation;
 mod lease;
 mod loading;
 mod near;
+mod parts;
 mod policy;
 mod queue;
 #[cfg(feature = "rabbitmq")]
@@ -52,6 +53,7 @@ pub use write_behind::{Change as QueuedChange, QueueOptions, Refused, WriteBehin
 use codec::Encoding;
 use flight::Flights;
 use near::Near;
+use parts::Inherited;
 use store::Store;
 use write_behind::Pending;
 
@@ -268,11 +270,12 @@ pub struct Fetched<V> {
     pub age: Duration,
     /// How long it is still fresh.
     pub fresh_for: Duration,
+    inherited: Inherited,
 }
 
 impl<V> Clone for Fetched<V> {
     fn clone(&self) -> Self {
-        Self { value: self.value.clone(), ..*self }
+        Self { value: self.value.clone(), inherited: self.inherited.clone(), ..*self }
     }
 }
 

@@ -145,7 +145,7 @@ impl Policy {
     }
 
     /// How long a call may take in all, the loader included. Default: 10 seconds. `Duration::MAX` means no limit.
-    /// Set [`Policy::max_wait`] too, or callers wait for another caller's load for much of this time.
+    /// Below 6 seconds, it shortens the default of [`Policy::max_wait`] to a third of itself.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         (self.timeout, self.has_timeout) = (bounded(timeout), true);
         self
@@ -161,9 +161,9 @@ impl Policy {
         self
     }
 
-    /// Programs that were written before `max_wait` existed chose their longest wait with `timeout`.
-    pub(super) fn wait_limit(&self) -> Option<Duration> {
-        self.max_wait.or((!self.has_timeout).then_some(MAX_WAIT))
+    /// The timeout must leave time for both waits and a load.
+    pub(super) fn wait_limit(&self) -> Duration {
+        self.max_wait.unwrap_or(MAX_WAIT.min(self.timeout / 3))
     }
 
     /// Reads from replicas that lag no more than this: an invalidation is seen that much later at worst.

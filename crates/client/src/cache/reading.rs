@@ -1,5 +1,6 @@
 //! What an entry on the server is worth to a caller now.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,13 +14,14 @@ use crate::value::Value;
 use super::entry::{Entry, FAILED, Kind, TagStamp, millis, name_hash, now, unpack};
 use super::lease::Holder;
 use super::near::Kept;
+use super::parts::{Inheritance, Inherited, Parts};
 use super::policy::Policy;
 use super::tracking::{Guard, Tracker};
-use super::waiting::is_in_loader;
+use super::waiting::{heir, is_in_loader};
 use super::{Cache, Cached, Fetched, Shared, Source};
 
-/// The most tags that the head of an entry can count.
-const TAGS_MAX: usize = 0xffff;
+/// The head of an entry counts 65,535 places for tags, of which inherited ones may take more than half.
+const TAGS_MAX: usize = 30_000;
 
 /// An entry as a caller sees it.
 pub(super) struct Seen<V> {
@@ -76,10 +78,9 @@ impl<V> Seen<V> {
     }
 }
 
-/// What the server answered: the entry, the stamps of the policy's tags, and guards if it watches them.
+/// What the server answered for each key, and guards if it watches them.
 struct Answer {
-    entry: Result<Value>,
-    stamps: Vec<Result<Value>>,
+    values: Vec<Result<Value>>,
     guards: Vec<Guard>,
 }
 
@@ -97,17 +98,13 @@ impl<V: Cached> Cache<V> {
             );
             return Seen::nothing(true, true);
         }
-        let answer = match policy.near {
-            Some(max_stale) => self.ask_tracked(key, policy, millis(max_stale)).await,
-            None => None,
-        };
-        let answer = match answer {
-            Some(answer) => answer,
-            None => self.ask(key, policy, exact).await,
-        };
-        let stamps: Result<Vec<Option<u64>>> =
-            answer.stamps.into_iter().map(|stamp| stamp?.into()).collect();
-        let entry = answer.entry.and_then(|value| value.into::<Option<Bytes>>());
+        let tags = policy.tags.iter().map(|tag| shared.tag_key(tag));
+        let keys = std::iter::once(key.to_vec()).chain(tags).collect();
+        let Answer { values, mut guards } = self.ask(keys, policy, exact).await;
+        let mut values = values.into_iter();
+        let entry = values.next().unwrap_or(Ok(Value::Null));
+        let stamps: Result<Vec<Option<u64>>> = values.map(|stamp| stamp?.into()).collect();
+        let entry = entry.and_then(|value| value.into::<Option<Bytes>>());
         let (bytes, stamps) = match entry.and_then(|entry| Ok((entry, stamps?))) {
             Ok((Some(bytes), stamps)) => (bytes, stamps),
             Ok((None, _)) => return Seen::nothing(false, false),
@@ -125,57 +122,95 @@ impl<V: Cached> Cache<V> {
             );
             return Seen::nothing(true, true);
         };
-        if entry.names.iter().any(|name| shared.is_name_invalidated(name)) {
+        if entry.names.iter().any(|name| shared.is_name_invalidated(name))
+            || shared.is_part_invalidated(&entry.inherited)
+        {
             return Seen::nothing(true, true);
         }
         let current = policy.tags.iter().zip(stamps).all(|(tag, stamp)| {
             stamp.is_some_and(|stamp| entry.tags.contains(&(name_hash(tag), stamp)))
                 || entry.names.contains(&Bytes::from(shared.tag_name(tag)))
         });
+        // A loader replaces an entry whose tags it could not inherit.
+        let current = current && (entry.names.is_empty() || heir(shared).is_none());
+        let current =
+            current && self.are_current(&entry.inherited, policy, exact, &mut guards).await;
         let mut seen = self.judge(&entry, policy, current).await;
         // `invalidate_tag` reaches the near cache at once only through the tags of the policy.
         if entry.names.len() <= policy.tags.len() {
-            self.keep(key, policy, &mut seen, answer.guards, bytes.len());
+            self.keep(key, policy, &mut seen, guards, bytes.len());
         }
         seen
     }
 
-    /// Reads entry and stamps in one go.
-    async fn ask(&self, key: &[u8], policy: &Policy, exact: bool) -> Answer {
+    /// Whether inherited tags still have their stamps. The value can be kept near only with a guard for each.
+    async fn are_current(
+        &self,
+        inherited: &Inherited,
+        policy: &Policy,
+        exact: bool,
+        guards: &mut Vec<Guard>,
+    ) -> bool {
+        let Inherited::Known(parts) = inherited else { return true };
+        let answer = self.ask(parts.keys().cloned().collect(), policy, exact).await;
+        if answer.guards.is_empty() {
+            guards.clear();
+        } else if !guards.is_empty() {
+            guards.extend(answer.guards);
+        }
+        let stamps = answer.values.into_iter().map(|it| it.ok()?.into::<Option<u64>>().ok()?);
+        stamps.eq(parts.values().copied().map(Some))
+    }
+
+    /// Whether a loaded value's inherited tags are as they were when its loader read them.
+    pub(super) async fn is_intact(&self, inherited: &Inherited, policy: &Policy) -> bool {
+        !self.shared.is_part_invalidated(inherited)
+            && self.are_current(inherited, policy, true, &mut Vec::new()).await
+    }
+
+    /// If a loader is calling, gives it the policy's tags and returns it. The stamps must be older than the value that is read.
+    pub(super) async fn bequeath_tags(&self, policy: &Policy) -> Option<Arc<Inheritance>> {
+        let (shared, heir) = (&*self.shared, heir(&self.shared)?);
+        let keys = policy.tags.iter().map(|tag| shared.tag_key(tag));
+        let stamps = shared.stamps(policy).await.ok();
+        let parts: Option<Parts> =
+            stamps.map(|all| keys.zip(all).map(|(key, (_, it))| (key, it)).collect());
+        heir.add(parts.as_ref());
+        Some(heir)
+    }
+
+    /// Reads several keys in one go.
+    async fn ask(&self, keys: Vec<Vec<u8>>, policy: &Policy, exact: bool) -> Answer {
+        if let Some(max_stale) = policy.near
+            && let Some(answer) = self.ask_tracked(&keys, millis(max_stale)).await
+        {
+            return answer;
+        }
         let from = match policy.max_lag {
             Some(max_lag) if !exact && !is_in_loader() => ReadFrom::Replicas { max_lag },
             _ => ReadFrom::Primary,
         };
-        let tags = policy.tags.iter().map(|tag| self.shared.tag_key(tag));
-        let commands: Vec<Command> = std::iter::once(key.to_vec())
-            .chain(tags)
-            .map(|key| Command::read("GET", key).read_from(from.clone()))
-            .collect();
+        let commands: Vec<Command> =
+            keys.into_iter().map(|key| Command::read("GET", key).read_from(from.clone())).collect();
         let store = &self.shared.store;
-        let mut replies = store.run_all(&commands, store.patience).await.into_iter();
-        let entry = replies.next().unwrap_or(Ok(Value::Null));
-        Answer { entry, stamps: replies.collect(), guards: Vec::new() }
+        Answer { values: store.run_all(&commands, store.patience).await, guards: Vec::new() }
     }
 
     /// The same with the server watching. Nothing if it does not, now.
-    async fn ask_tracked(&self, key: &[u8], policy: &Policy, max_stale: u64) -> Option<Answer> {
+    async fn ask_tracked(&self, keys: &[Vec<u8>], max_stale: u64) -> Option<Answer> {
         let store = &self.shared.store;
         let tracker = store.client.inner.tracker.get_or_init(Tracker::new);
-        let get = |key: Vec<u8>| async move {
+        let mut answer = Answer { values: Vec::new(), guards: Vec::new() };
+        for key in keys {
             // The usual way finds out when a failing primary is back, without waiting for it at every call.
-            if store.is_failing(&key) {
+            if store.is_failing(key) {
                 return None;
             }
-            tracker.get(&store.client, &key, max_stale, store.patience).await
-        };
-        let (entry, guard) = get(key.to_vec()).await?;
-        let (mut stamps, mut guards) = (Vec::new(), vec![guard]);
-        for tag in policy.tags.iter() {
-            let (stamp, guard) = get(self.shared.tag_key(tag)).await?;
-            stamps.push(stamp);
-            guards.push(guard);
+            let (value, guard) = tracker.get(&store.client, key, max_stale, store.patience).await?;
+            answer.values.push(value);
+            answer.guards.push(guard);
         }
-        Some(Answer { entry, stamps, guards })
+        Some(answer)
     }
 
     async fn judge(&self, entry: &Entry, policy: &Policy, current: bool) -> Seen<V> {
@@ -214,6 +249,12 @@ impl<V: Cached> Cache<V> {
             version: head.version,
             age: Duration::from_millis(now.saturating_sub(head.stored)),
             fresh_for: Duration::from_millis(left),
+            // The tags that CACHE.SET stores have no stamps.
+            inherited: if entry.names.is_empty() {
+                entry.inherited.clone()
+            } else {
+                Inherited::Unknown
+            },
         });
         seen
     }
@@ -286,6 +327,13 @@ impl<V> Shared<V> {
             && (backlog.holds(key) || policy.tags.iter().any(|it| backlog.holds(&self.tag_key(it))))
     }
 
+    /// The same for the tags that a value has inherited.
+    #[inline]
+    pub(super) fn is_part_invalidated(&self, inherited: &Inherited) -> bool {
+        let backlog = &self.store.client.inner.backlog;
+        backlog.is_used() && inherited.keys().any(|key| backlog.holds(key))
+    }
+
     /// The same for a tag that an entry of CACHE.SET names.
     fn is_name_invalidated(&self, name: &[u8]) -> bool {
         let backlog = &self.store.client.inner.backlog;
@@ -296,7 +344,7 @@ impl<V> Shared<V> {
     /// The stamps of the policy's tags, from their primaries. A tag without one gets a new one, which was never used.
     pub(super) async fn stamps(&self, policy: &Policy) -> Result<Vec<TagStamp>> {
         if policy.tags.len() > TAGS_MAX {
-            return Err(Error::usage("an entry may have at most 65,535 tags"));
+            return Err(Error::usage("an entry may have at most 30,000 tags"));
         }
         let mut stamps = Vec::new();
         for tag in policy.tags.iter() {

@@ -11,6 +11,7 @@ use crate::error::Result as StoreResult;
 use super::change::Changed;
 use super::entry::{Entry, Head, Kind, TagStamp, millis, now, pack};
 use super::lease::{FAILED_PAUSE, Held};
+use super::parts::Inherited;
 use super::policy::Policy;
 use super::store::ttl_millis;
 use super::{Cache, CacheError, Cached, Loaded};
@@ -22,12 +23,13 @@ pub(super) struct Encoded {
     packing: u8,
     version: u64,
     ttl: Option<Duration>,
+    pub(super) inherited: Inherited,
 }
 
 impl Encoded {
     /// Whether the policy wants an entry for it.
     pub(super) fn is_wanted(&self, policy: &Policy) -> bool {
-        self.body.is_some() || policy.absent.is_some()
+        (self.body.is_some() || policy.absent.is_some()) && self.inherited != Inherited::Unknown
     }
 }
 
@@ -38,8 +40,13 @@ impl<V: Cached> Cache<V> {
         loaded: &Loaded<V>,
         policy: &Policy,
     ) -> Result<Encoded, CacheError> {
-        let mut encoded =
-            Encoded { body: None, packing: 0, version: loaded.version, ttl: loaded.ttl };
+        let mut encoded = Encoded {
+            body: None,
+            packing: 0,
+            version: loaded.version,
+            ttl: loaded.ttl,
+            inherited: Inherited::Nothing,
+        };
         if let Some(value) = &loaded.value {
             let (format, bytes) = self.shared.encoding.encode(value)?;
             let (compression, body) = pack(bytes, policy.compression, policy.compress_min);
@@ -91,7 +98,10 @@ impl<V: Cached> Cache<V> {
                 Err(error) => return Err(error),
             }
         }
-        Ok((Entry { head, tags, names: Vec::new(), body }.encode(), ttl))
+        Ok((
+            Entry { head, tags, inherited: encoded.inherited, names: Vec::new(), body }.encode(),
+            ttl,
+        ))
     }
 
     /// Stores a loaded entry under its lease, and counts the outcome. Tells whether it was stored.

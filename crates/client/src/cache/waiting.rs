@@ -9,7 +9,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::Shared;
 use super::lease::Holder;
-use super::policy::{MAX_WAIT, Policy};
+use super::parts::Inheritance;
+use super::policy::Policy;
 
 tokio::task_local! {
     static OUTER: Arc<Outer>;
@@ -24,6 +25,7 @@ pub(super) struct Outer {
     /// How long this call and those around it have waited.
     waited: Duration,
     permit: Option<Permit>,
+    pub(super) inheritance: Arc<Inheritance>,
 }
 
 /// One of `max_fallback_loads`. Nested loads share it, because the outer loads might hold them all.
@@ -36,12 +38,18 @@ pub(super) fn is_in_loader() -> bool {
     OUTER.try_with(|_| ()).is_ok()
 }
 
+/// The load that inherits the tags of what this call reads from a cache.
+#[inline]
+pub(super) fn heir<V>(shared: &Shared<V>) -> Option<Arc<Inheritance>> {
+    let inheritance = OUTER.try_with(|outer| outer.inheritance.clone()).ok()?;
+    inheritance.reaches(&shared.store.client).then_some(inheritance)
+}
+
 /// One call's wait for one key.
 #[derive(Clone)]
 pub(super) struct Wait {
     pub(super) began: Instant,
-    /// `None` if only the policy's timeout bounds the wait.
-    max_wait: Option<Duration>,
+    max_wait: Duration,
     share_at: Instant,
     awaited: Option<u64>,
     pub(super) is_voided: bool,
@@ -52,7 +60,7 @@ impl Wait {
     pub(super) fn new(policy: &Policy, began: Instant) -> Self {
         let (outer, max_wait) = (OUTER.try_with(Arc::clone).ok(), policy.wait_limit());
         let waited = outer.as_ref().map_or(Duration::ZERO, |outer| outer.waited);
-        let share_at = (began + max_wait.unwrap_or_default()).checked_sub(waited).unwrap_or(began);
+        let share_at = (began + max_wait).checked_sub(waited).unwrap_or(began);
         Self { began, max_wait, share_at, awaited: None, is_voided: false, outer }
     }
 
@@ -61,21 +69,22 @@ impl Wait {
         let token = holder.map(|it| it.token);
         self.awaited = self.awaited.or(token);
         self.is_voided |= token != self.awaited;
-        if let Some((holder, max_wait)) = holder.zip(self.max_wait) {
-            self.share_at = self.share_at.min(Instant::now() + max_wait.saturating_sub(holder.age));
+        if let Some(holder) = holder {
+            self.share_at =
+                self.share_at.min(Instant::now() + self.max_wait.saturating_sub(holder.age));
         }
     }
 
     /// Whether the waiters of this process should share a load of their own.
     pub(super) fn gives_up(&self) -> bool {
-        self.max_wait.is_some() && (self.is_voided || Instant::now() >= self.share_at)
+        self.is_voided || Instant::now() >= self.share_at
     }
 
     /// When the caller loads for itself. An invalidation makes loads start over, and a crowd that is too large to load one by
     /// one gives them the time for that.
-    pub(super) fn alone_at(&self, is_crowded: bool) -> Option<Instant> {
+    pub(super) fn alone_at(&self, is_crowded: bool) -> Instant {
         let steps = if self.is_voided && is_crowded { 2 } else { 1 };
-        self.max_wait.map(|max_wait| self.share_at + max_wait * steps)
+        self.share_at + self.max_wait * steps
     }
 
     pub(super) fn permit<V>(&self, shared: &Shared<V>) -> Option<Permit> {
@@ -107,23 +116,18 @@ impl Wait {
             keys,
             waited: before + self.began.elapsed(),
             permit: permit.or_else(|| self.outer_permit()),
+            inheritance: Inheritance::new(&shared.store.client),
         }
     }
 
     /// Logs the first long wait of a cache.
     pub(super) fn warn_if_long<V>(&self, shared: &Shared<V>) {
-        let (since, advice) = match self.max_wait {
-            Some(_) => (
-                self.share_at,
-                "other callers load too. Raise Policy::max_wait if your loads are this slow",
-            ),
-            None => (
-                self.began + MAX_WAIT,
-                "other callers wait for it. Set Policy::max_wait beside the timeout",
-            ),
-        };
-        if Instant::now() >= since && !shared.warned_of_wait.swap(true, Ordering::Relaxed) {
-            tracing::warn!(cache = &*shared.name, "a load is slow, and {advice}");
+        if Instant::now() >= self.share_at && !shared.warned_of_wait.swap(true, Ordering::Relaxed) {
+            let advice = "Raise Policy::max_wait if your loads are this slow";
+            tracing::warn!(
+                cache = &*shared.name,
+                "a load is slow, and other callers load too. {advice}"
+            );
         }
     }
 }

@@ -29,8 +29,12 @@ impl<V: Cached> Cache<V> {
         if let Some(found) = local {
             return Ok(Some(found));
         }
-        let seen = self.look(&whole, policy, false).await;
-        Ok(seen.found.filter(|found| !found.fresh_for.is_zero()))
+        let heir = self.bequeath_tags(policy).await;
+        let found = self.look(&whole, policy, false).await.found;
+        if let Some((heir, found)) = heir.zip(found.as_ref()) {
+            heir.add(found.inherited.parts());
+        }
+        Ok(found.filter(|found| !found.fresh_for.is_zero()))
     }
 
     /// Ends what is cached of a key. Call it after the database has changed: once it returns, no value loaded

@@ -68,7 +68,10 @@ async fn old_values_bridge_loads_and_failures() {
     for scripts in [true, false] {
         let cache = cache(&client, &format!("old{scripts}"), scripts);
         let loads = Arc::new(AtomicU64::new(0));
-        let short = Policy::new(Duration::from_millis(60)).early_refresh(0.0).timeout(PATIENCE);
+        let short = Policy::new(Duration::from_millis(60))
+            .early_refresh(0.0)
+            .timeout(PATIENCE)
+            .max_wait(PATIENCE);
         let expired = async |key| {
             until("the TTL is over", || async { cache.get(key, &short).await.unwrap().is_none() })
                 .await;

@@ -23,7 +23,7 @@ async fn race(scripts: bool, copies: u32, through: bool) {
     let server = Setup::subject().start();
     let database = Arc::new(Database::default());
     let policy = Policy::new(Duration::from_millis(200)).jitter(0.5).early_refresh(2.0);
-    let policy = policy.timeout(PATIENCE);
+    let policy = policy.timeout(PATIENCE).max_wait(PATIENCE);
     // Long enough to prove something, on a busy machine, too.
     let (least, end) = (Instant::now() + Duration::from_millis(800), Instant::now() + PATIENCE);
     let mut tasks = Vec::new();

@@ -1,8 +1,9 @@
 //! Tags against loads that are under way, tags of several caches, and a plain `DEL` against copies.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use larder_client::cache::{Cache, CacheOptions, Source};
+use larder_client::cache::{Cache, CacheOptions, Policy, Source};
 use larder_testing::{PATIENCE, Setup};
 
 use crate::support::{Io, Seed, lasting, patient, read, read_during_load, until};
@@ -87,4 +88,88 @@ async fn a_value_with_too_many_tags_is_counted_as_a_fallback() {
     assert_eq!(read(&cache, "k", &lasting().tags(&vec!["t"; 1 << 16]), 1).await.0, 1);
     assert!(!cache.is_stored("k").await.unwrap());
     assert_eq!(events.try_iter().collect::<Vec<_>>(), ["misses", "fallbacks", "loads"]);
+}
+
+/// Reads a page, which is built from a section of the same cache, which is built from a part of another with the tag `t`.
+async fn read_page(
+    pages: &Cache<u64>,
+    parts: &Cache<u64>,
+    policy: &Policy,
+    key: &'static str,
+    row: u64,
+) -> (u64, Source) {
+    let (sections, parts) = (pages.clone(), parts.clone());
+    let section = move |keys: Vec<String>| {
+        let parts = parts.clone();
+        async move {
+            let part = read(&parts, "part", &lasting().tags(&["t"]), row).await.0;
+            Io::Ok(keys.into_iter().map(|key| (key, part)).collect::<HashMap<_, _>>())
+        }
+    };
+    let page = move || async move {
+        let found = sections.get_many_or_load(&["section".to_owned()], &lasting(), section).await;
+        found.map(|all| all[0].as_deref().copied())
+    };
+    let found = pages.fetch(key, policy, page).await.unwrap();
+    (*found.value.unwrap(), found.source)
+}
+
+#[tokio::test]
+async fn an_outer_value_inherits_the_tags_of_its_parts() {
+    let server = Setup::subject().start();
+    let (pages, parts) =
+        (patient(&server.client().await, "page"), patient(&server.client().await, "part"));
+    let near = lasting().near(PATIENCE);
+    for row in 1..4 {
+        // The first page loads its section, and the second finds it cached.
+        for key in ["a", "b"] {
+            assert_eq!(
+                read_page(&pages, &parts, &lasting(), key, row).await,
+                (row, Source::Loader)
+            );
+            assert_eq!(read_page(&pages, &parts, &lasting(), key, 0).await, (row, Source::Server));
+        }
+        until("the near copy is current", || async {
+            read_page(&pages, &parts, &near, "c", row).await == (row, Source::Near)
+        })
+        .await;
+        parts.invalidate_tag("t").await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_part_on_another_server_does_not_keep_a_value_out_of_the_cache() {
+    let (one, other) = (Setup::subject().start(), Setup::subject().start());
+    let (pages, parts) =
+        (patient(&one.client().await, "page"), patient(&other.client().await, "part"));
+    for source in [Source::Loader, Source::Server] {
+        assert_eq!(read_page(&pages, &parts, &lasting(), "a", 1).await, (1, source));
+    }
+}
+
+#[tokio::test]
+async fn a_refused_tag_is_an_error_and_close_sends_it_again() {
+    let server = Setup::subject().option("cache-tags", "yes").start();
+    let client = server.client().await;
+    let ask = async |words: &[&str]| {
+        client.run(&larder_client::cmd(words[0]).args(&words[1..])).await.unwrap()
+    };
+    ask(&["CACHE.SET", "c:k", "1", "TTL", "600000", "TAGS", "1", "c:t"]).await;
+    ask(&["ACL", "SETUSER", "default", "-cache.invalidate"]).await;
+    let cache: Cache<u64> = patient(&client, "c");
+    assert!(cache.invalidate_tag("t").await.is_err());
+    ask(&["ACL", "SETUSER", "default", "+cache.invalidate"]).await;
+    client.clone().close().await.unwrap();
+    assert!(!cache.is_stored("k").await.unwrap());
+}
+
+#[tokio::test]
+async fn a_timeout_does_not_turn_the_bounded_wait_off() {
+    let server = Setup::subject().start();
+    let client = server.client().await;
+    let lease = larder_client::cmd("CACHE.GET").args(["c:k", "LEASE", "600000"]);
+    client.run(&lease).await.unwrap();
+    let (cache, policy) = (patient(&client, "c"), Policy::new(PATIENCE).timeout(Duration::MAX));
+    assert_eq!(read(&cache, "k", &policy, 1).await, (1, Source::Loader));
+    assert_eq!(read(&cache, "k", &policy, 2).await, (1, Source::Server));
 }

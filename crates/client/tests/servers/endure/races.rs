@@ -48,7 +48,9 @@ impl Arena {
     fn new(wanted: u64) -> Self {
         Self {
             calm: RwLock::default(),
-            policy: Policy::new(Duration::from_secs(60)).timeout(Duration::from_secs(30)),
+            policy: Policy::new(Duration::from_secs(60))
+                .timeout(Duration::from_secs(30))
+                .max_wait(Duration::from_secs(30)),
             races: AtomicU64::new(0),
             hits: AtomicU64::new(0),
             stale: AtomicU64::new(0),
