@@ -6,7 +6,7 @@ import { Cache } from "../../clients/node/src/index.js";
 const Redis = createRequire(import.meta.url)("ioredis");
 const [port, ttl, stale, loads] = process.argv.slice(2).map(Number);
 const client = new Redis(port, "127.0.0.1", { socketTimeout: 600_000 });
-const cache = new Cache(client, "crowd", { timeout: 600, requestTimeout: 600 });
+const cache = new Cache(client, "crowd", { timeout: 600, maxWait: 600, requestTimeout: 600 });
 
 async function load() {
   const number = await client.incr("loads");

@@ -9,7 +9,7 @@ from larder_cache import Cache
 
 port, ttl, stale, loads = map(int, sys.argv[1:])
 client = redis.Redis(port=port, max_connections=10, socket_timeout=600)
-cache = Cache(client, "crowd", timeout=600)
+cache = Cache(client, "crowd", timeout=600, max_wait=600, request_timeout=600)
 
 
 def load(_):

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import redis
-from sites import django_site, listens, next_site, request, source, start
+from sites import django_site, listens, next_site, predate_build, request, source, start
 from stage import PATIENCE, ROOT, folder, reserve_port, spawn, until
 
 versions, reads = source("larder").versions, source("larder").reads
@@ -127,6 +127,7 @@ class Frameworks(unittest.TestCase):
         builds = ["classic", "components"]
         places = [next_site(build, "larder") for build in builds]
         self.cluster = Cluster()
+        predate_build(self.cluster.client)
         classic, components = (self.instances("../node_modules/.bin/next start -H 127.0.0.1 -p ", place) for place in places)
         # The builds have rendered this page.
         self.change(classic[0], "a")

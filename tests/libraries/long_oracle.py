@@ -22,6 +22,7 @@ from sites import (
     READ_TIME,
     django_site,
     next_site,
+    predate_build,
     request,
     source,
     start,
@@ -32,6 +33,8 @@ from stage import Server, until
 LIFETIME = 3
 # For this long, the handler for Next.js takes a page that it has rendered in an outage as fresh.
 TRUST = 10
+# With Cache Components, Next.js renders a page in this many passes.
+PASSES = 2
 # A wait for a render that does not run takes MAX_WAIT, so the comparison can allow for a busy machine.
 WAIT_SLACK = MAX_WAIT / 2
 # Data that is cached twice over is older by a whole LIFETIME.
@@ -60,6 +63,7 @@ class Site:
     def __init__(self, side: str, command: str, place: Path, count: int) -> None:
         self.side, self.source = side, source(side)
         self.cache = Server()
+        predate_build(self.cache.client)
         self.ports, self.processes = start(command, place, [f"redis://127.0.0.1:{self.cache.port}"] * count, side)
         self.turns, self.figures = cycle(self.ports), Figures()
 
@@ -178,6 +182,38 @@ def cached_while_down(site: Site) -> None:
     site.crowd("/page/kept", 10)
 
 
+def default_arguments(site: Site) -> None:
+    """A row keeps its types, is not served after its TTL, and no visitor gets another's page."""
+    site.figures.notes = [site.get("/value/short_row").rpartition(";")[2] for _ in range(2)]
+    time.sleep(LIFETIME + READ_TIME)
+    site.source.is_down = True
+    site.get("/value/short_row")
+    assert site.figures.statuses == [200, 200, 500]
+    for user in ["ada", "grace", ""] * 2:
+        assert site.get("/account", {"X-Token": user}) == f"user={user};" or site.side == "own"
+
+
+def after_a_save(site: Site, path: str) -> None:
+    """Django's own cache keeps the old row, so it saves the one read of the new one."""
+    row = path.rpartition("/")[2]
+    site.get(path)
+    assert request(site.ports[0], f"/save/{row}")[0] == 200
+    for _ in range(3):
+        site.get(path)
+    site.figures.granted_reads = 1
+    assert site.side == "own" or not any(site.figures.lags)
+
+
+def transactions(site: Site) -> None:
+    after_a_save(site, "/value/saved")
+
+
+def nested_loads(site: Site) -> None:
+    """Only the part of the page has the tag."""
+    site.get("/value/part")
+    after_a_save(site, "/outer/part")
+
+
 @contextmanager
 def outage(site: Site) -> Iterator[None]:
     """The cache returns empty."""
@@ -243,7 +279,6 @@ def wait_for_cache(site: Site) -> None:
 
 def revalidated_while_down(site: Site) -> None:
     """The instance that revalidates a page of the build renders it, and then serves that. The other follows when the cache is back."""
-    before = site.source.reads.total()
     with outage(site):
         site.change("built", "/invalidate?tag=built")
         began = time.time()
@@ -258,7 +293,8 @@ def revalidated_while_down(site: Site) -> None:
         until(lambda port=port: f"built={site.source.versions['built']};" in request(port, "/page/built")[1])
     settle()
     # No data is cached in an outage, so each pass of that one render reads the source. The emptied cache needs another render.
-    site.figures.granted_reads = site.source.reads.total() - before
+    # A render that has stayed in memory for TRUST seconds is repeated.
+    site.figures.granted_reads = PASSES * (1 + int((time.time() - began) / TRUST))
 
 
 def next_private(site: Site) -> None:
@@ -344,7 +380,7 @@ def upgrade(site: Site) -> None:
 
 
 SHARED = [failing, missing_and_moved, crowd, ages, cached_while_down]
-DJANGO_SCENES = [*SHARED, django_private, visitors_with_cookies, purge, async_view, django_cache_emptied, django_cache_down]
+DJANGO_SCENES = [*SHARED, django_private, visitors_with_cookies, purge, async_view, default_arguments, transactions, nested_loads, django_cache_emptied, django_cache_down]
 NEXT_SCENES = [pages_of_the_build, *SHARED, next_private, expired_while_down, profile, read_after_revalidation, repeated_misses]
 # These get new instances, whose page of the build no other scene has revalidated.
 NEXT_OUTAGES = [next_cache_down, next_cache_emptied, revalidated_while_down]

@@ -1,6 +1,7 @@
 // What only the Node package has, loaded as CommonJS. test_values.py runs this in an empty folder, with a server at PORT,
 // and one at OWN_PORT whose options it may change.
 const { deepEqual, equal, ok, rejects, throws } = require("node:assert/strict");
+const { AsyncLocalStorage } = require("node:async_hooks");
 const { spawnSync } = require("node:child_process");
 const { mkdirSync, writeFileSync } = require("node:fs");
 const { createServer } = require("node:http");
@@ -34,23 +35,23 @@ function flaky(...commands) {
 
 /** A client that fails the commands which match its property `refuses`. */
 function switchable() {
-  const failure = new Error("connection lost");
+  const failure = new Error("NOPERM this user has no such right");
   const connection = { withTypeMapping() {}, sendCommand: (words) => (connection.refuses?.test(words[0]) ? Promise.reject(failure) : client.callBuffer(...words)) };
   return connection;
 }
 
-test("typed values come back unchanged, and JSON warns once", async () => {
+test("typed values come back unchanged, and others are refused with the cure", async () => {
   const codec = typedJson({ URL: { type: URL, encode: String, decode: (text) => new URL(text) } });
   const values = [new Date(7), new Set([1]), new Map([[1, new Date(0)]]), Buffer.from([255]), NaN, [undefined], new URL("a:b")];
   const all = [values, 2n ** 70n, { $larder: "Date", value: 1 }, JSON.parse('{"__proto__": 1}')];
   deepEqual(codec.decode(Buffer.from(codec.encode(all))), all);
   throws(() => codec.encode(/a/), /RegExp/);
-  for (const [at, value] of [{ a: [1, null], b: undefined }, ...values].entries()) {
-    let warnings = 0;
-    const cache = new Cache(client, `json${at}`, { ...patient, onWarning: () => warnings++ });
-    for (const key of "ab") await cache.getOrLoad(key, () => ({ value }), policy);
-    equal(warnings, at ? 1 : 0);
+  const cache = new Cache(client, "typed", patient);
+  for (const [at, value] of [{ a: [1, null], b: undefined }, -0, Object.create(null), ...values].entries()) {
+    for (const loader of [() => ({ value }), String]) deepEqual(await cache.getOrLoad(at, loader, policy), { value });
   }
+  for (const value of [new (class Row {})(), { toJSON() {} }, Object.create({ a: 1 })]) await rejects(cache.getOrLoad("k", () => value, policy), /typedJson\(/);
+  for (const value of [Array(1), { [Symbol()]: 1 }]) await rejects(cache.getOrLoad("k", () => value, policy), /copy the items/);
 });
 
 test("seeded typed values come back unchanged", () => {
@@ -95,11 +96,70 @@ test("a damaged block is refused, or has the length that it claims", () => {
   }
 });
 
-test("a server without DETAILS is asked once", async () => {
+test("a server that reports no tags is asked once", async () => {
   let refusals = 0;
-  const sendCommand = async (words) => (words.includes("DETAILS") && ++refusals ? Promise.reject(new Error("ERR syntax error")) : client.callBuffer(...words));
-  const [cache, text] = [new Cache({ withTypeMapping() {}, sendCommand }, "released", { ...patient, compressAbove: 0 }), "k".repeat(1000)];
-  deepEqual([await cache.getOrLoad("k", () => text, policy), await cache.get("k"), refusals, cache.stats().waits], [text, text, 1, 0]);
+  const sendCommand = async (words) => (words.includes("WITHTAGS") && ++refusals ? Promise.reject(new Error("ERR syntax error")) : client.callBuffer(...words));
+  const [cache, tagged] = [new Cache({ withTypeMapping() {}, sendCommand }, "released", patient), { ...policy, tags: ["t"] }];
+  for (const row of [1, 2]) {
+    await cache.set("part", row, tagged);
+    deepEqual([await cache.getOrLoad("k", () => cache.getOrLoad("part", String, tagged), policy), await cache.get("k")], [row, row]);
+    await cache.invalidateTags("t");
+  }
+  deepEqual([refusals, cache.stats().waits], [1, 0]);
+});
+
+test("a cached function is refused if its calls would share a key", async () => {
+  const cache = new Cache(new MemoryClient(), "c");
+  const orders = (user, page = 1) => `${user} ${page}`;
+  await rejects(cache.cached(orders, (_, page) => ({ key: `a${page}`, ...policy }))("ann", 1), /omits argument 0.*ignore: \[0\]/);
+  await rejects(cache.cached(orders, (user) => ({ key: `b${user}`, ...policy }))("ann", 2), /omits argument 1/);
+  await rejects(cache.cached(function () { return this.id; }, () => ({ key: "c", ...policy })).call({ id: 1 }), /omits 'this'/);
+  equal(await cache.cached(orders, (_, page) => ({ key: `d${Math.min(page, 9)}`, ...policy }), { ignore: [0] })("ann", 50), "ann 50");
+  const [title, price] = [(id) => `title ${id}`, (id) => id * 2].map((fn) => cache.cached(fn, (id) => ({ key: id, ...policy })));
+  deepEqual(await Promise.all([7, 8].map(title)), ["title 7", "title 8"]);
+  await rejects(price(7), /same key as another/);
+});
+
+test("an outer value inherits the tags of its parts, in its local copy and while their invalidation is queued", async () => {
+  const connection = switchable();
+  const [parts, pages, local] = [new Cache(connection, "parts", patient), new Cache(connection, "pages", patient), new Cache(client, "pages", { ...patient, localTtl: 600 })];
+  let row = 1;
+  const part = () => parts.getOrLoad("k", (_, { addTags }) => addTags("t") ?? row, policy);
+  const loaders = [part, part, () => parts.get("k"), async () => (await parts.getManyOrLoad(["k"], String, policy)).get("k"), () => pages.getOrLoad(0, String, policy)];
+  for (const refuses of [undefined, /DEL/, undefined]) {
+    for (const [key, loader] of loaders.entries()) equal(await pages.getOrLoad(key, loader, policy), row);
+    await until(async () => {
+      const reads = await client.info("commandstats");
+      return (await local.get(1)) === row && reads.match(/cache.get:calls=\d+/)[0] === (await client.info("commandstats")).match(/cache.get:calls=\d+/)[0];
+    });
+    [connection.refuses, row] = [refuses, row + 1];
+    await parts.invalidateTags("t").catch(() => {});
+    for (const key of loaders.keys()) equal(await pages.get(key), undefined);
+    if (!refuses) equal(await local.get(1), undefined);
+    connection.refuses = undefined;
+    await until(async () => !(await client.exists("pages:1", "parts:k")) && (await pages.set("idle", 1, { ...policy, tags: [] }), await parts.set("idle", 1, policy), await parts.get("idle")));
+  }
+  await local.close();
+});
+
+test("a hook surrounds each refresh in the background", async () => {
+  const [memory, request] = [new MemoryClient(), new AsyncLocalStorage()];
+  const cache = new Cache(memory, "c", { maxWait: 600, backgroundRefresh: true, aroundRefresh: (refresh) => request.run("own", refresh) });
+  const read = () => request.run("caller's", () => cache.getOrLoad("k", () => request.getStore(), { ttl: 60, stale: 600 }));
+  equal(await read(), "caller's");
+  memory.advance(60);
+  equal(await read(), "caller's");
+  await until(async () => (await cache.get("k")) === "own");
+});
+
+test("a queued deletion spares a value that was set since", async () => {
+  const connection = switchable();
+  const cache = new Cache(connection, "spared", patient);
+  connection.refuses = /DEL/;
+  await rejects(cache.invalidate("k"));
+  await cache.set("k", 2, policy);
+  await cache.close();
+  equal(await new Cache(client, "spared", patient).get("k"), 2);
 });
 
 test("a cached function invalidates its result, and the client in memory lets time pass", async () => {
@@ -142,7 +202,7 @@ test("close reports only the cache's own invalidations", async () => {
 });
 
 test("close waits for an invalidation that is running", async () => {
-  const cache = new Cache({ withTypeMapping() {}, sendCommand: () => sleep(20).then(() => Promise.reject(new Error("connection lost"))) }, "running", patient);
+  const cache = new Cache({ withTypeMapping() {}, sendCommand: () => sleep(20).then(() => Promise.reject(new Error("NOPERM"))) }, "running", patient);
   await Promise.all([rejects(cache.invalidate("k")), rejects(cache.close(), /have not succeeded/)]);
 });
 
@@ -158,14 +218,14 @@ test("an invalidation does not wait for a client that is reconnecting, and close
 });
 
 test("a process that ends tries its failed invalidations again, or logs their loss", async () => {
-  for (const [end, isLost] of [["", false], ["process.exit()", true]]) {
+  for (const [end, isLost] of [["", false], ["process.exit()", true], ["setInterval(() => {}, 99); process.kill(process.pid)", false]]) {
     await client.set("ending:k", 1);
     const program = `
       const client = new (require("ioredis"))(${process.env.PORT}, "127.0.0.1");
       const cache = new (require(${JSON.stringify(require.resolve("../../clients/node"))}).Cache)(client, "ending");
       client.once("end", () => cache.invalidate("k").catch(() => { ${end} })).quit();`;
-    const { status, stderr } = spawnSync(process.execPath, ["-e", program], { encoding: "utf8" });
-    deepEqual([status, await client.exists("ending:k"), stderr.includes("keys of the cache 'ending' (1)")], [0, Number(isLost), isLost]);
+    const { status, signal, stderr } = spawnSync(process.execPath, ["-e", program], { encoding: "utf8" });
+    deepEqual([status ?? signal, await client.exists("ending:k"), stderr.includes("keys of the cache 'ending' (1)")], [end.includes("kill") ? "SIGTERM" : 0, Number(isLost), isLost]);
   }
 });
 
@@ -205,7 +265,7 @@ test("a load is aborted when its last caller has left, unless it is a refresh", 
   const cache = new Cache(client, "abort", { ...patient, maxWait: 120, lease: 600 });
   const [loads, controllers] = [[], [new AbortController(), new AbortController(), new AbortController()]];
   const hang = (_, { signal }) => new Promise((resolve, reject) => loads.push({ signal, resolve }) && (signal.onabort = () => reject(signal.reason)));
-  const call = (key, at) => rejects(cache.getOrLoad(key, hang, { ...policy, signal: controllers[at].signal }), { name: "AbortError" });
+  const call = (key, at) => rejects(cache.getOrLoad(key, hang, { ...policy, stale: 600, signal: controllers[at].signal }), { name: "AbortError" });
   const calls = [call("k", 0), call("k", 1)];
   await until(() => loads.length && cache.stats().waits);
   controllers[0].abort();
@@ -222,7 +282,7 @@ test("a load is aborted when its last caller has left, unless it is a refresh", 
   controllers[2].abort();
   await Promise.all([refresh, sleep(20)]);
   loads[1].resolve("new");
-  await until(async () => (await cache.getOrLoad("stale", String, policy)) === "new");
+  await until(async () => (await cache.getOrLoad("stale", String, { ...policy, stale: 600 })) === "new");
   equal(loads[1].signal.aborted, false);
 });
 
@@ -232,15 +292,24 @@ test("a deadline aborts a load, and maxLoadTime a refresh", async () => {
   await sleep(5);
   for (const key of ["stale", "missing"]) {
     let seen;
-    await cache.getOrLoad(key, (_, { signal }) => new Promise(() => (seen = signal)), policy).catch((error) => equal(error.name, "CacheTimeout"));
+    await cache.getOrLoad(key, (_, { signal }) => new Promise(() => (seen = signal)), { ...policy, stale: 600 }).catch((error) => equal(error.name, "CacheTimeout"));
     await until(() => seen?.aborted);
   }
 });
 
-test("a client without a timeout is reported once", () => {
-  const [warnings, careless] = [[], new Redis({ lazyConnect: true })];
-  for (const each of [careless, careless, client]) new Cache(each, "advice", { onWarning: (text) => warnings.push(text) });
-  deepEqual(warnings.map((text) => text.includes("socketTimeout")), [true]);
+test("a frozen server holds no call for long, and a client without a timeout is reported once", async (context) => {
+  const frozen = require("node:net").createServer().unref();
+  await new Promise((resolve) => frozen.listen(0, "127.0.0.1", resolve));
+  const [warnings, careless] = [[], new Redis(frozen.address().port, "127.0.0.1", { enableReadyCheck: false, disableClientInfo: true })];
+  context.after(() => careless.disconnect());
+  await until(() => careless.status === "ready");
+  const cache = new Cache(careless, "frozen", { timeout: 600, requestTimeout: 0.01, onWarning: (text) => warnings.push(text) });
+  for (const key of "ab") equal(await cache.getOrLoad(key, String, policy), key);
+  equal(warnings.filter((text) => text.includes("socketTimeout")).length, 1);
+  for (const method of ["invalidate", "invalidateTags", "invalidateMatching"]) await rejects(cache[method]("k"), /repeated in the background/);
+  // The end of this process need not wait for them.
+  careless.sendCommand = (command) => command.resolve(0);
+  await cache.close();
 });
 
 /** Returns an instance of Next.js, and a function that starts a request to it. @param {string} name */
@@ -251,6 +320,9 @@ function instance(name, build = "one", connection = client, options = {}) {
   const Handler = createHandler(() => connection, name, { ...patient, maxWait: 0.05, ...options });
   return [Handler, (_requestHeaders = {}) => new Handler({ serverDistDir: `${build}/server`, _requestHeaders })];
 }
+
+/** Gives a site a record of revalidations that is older than its build. */
+const predateBuild = (name) => void client.multi().hsetnx(`${name}:revalidations`, "epoch", "1.0").hsetnx(`${name}:revalidations`, "number", 1).exec();
 
 const TAG = "t".repeat(256);
 const getPage = async (request) => (await request.get("/", { kind: "APP_PAGE" }))?.value.html;
@@ -433,6 +505,7 @@ test("res.revalidate() wins over a render that was already running", async () =>
 test("a page of the build does not come back after it was replaced", async () => {
   const read = async (request) => (await request.get("/gone", { kind: "PAGES" })).lastModified > 0;
   const [, request] = instance("replaced");
+  predateBuild("replaced");
   const first = request();
   ok(await read(first));
   await first.set("/gone", { html: "back" }, { cacheControl: { revalidate: false } });
@@ -442,6 +515,7 @@ test("a page of the build does not come back after it was replaced", async () =>
 
 /** Returns an application whose build has the page "/", with a stand-in for the class of Next.js that reads it. */
 function builtSite(name, version = "16.5.3") {
+  predateBuild(name);
   const page = { lastModified: Date.now() - 60_000, value: { html: "built", headers: { "x-next-cache-tags": TAG } } };
   const files = {
     "BUILD_ID": "one",
@@ -517,6 +591,14 @@ test("an emptied cache makes the page of the build stale, also again after its r
   deepEqual([await site.visit("new"), await site.visit()], ["stale built", "new"]);
   await client.del("emptied:revalidations");
   equal(await site.visit(), "stale new");
+});
+
+test("a new instance takes the page of the build as stale if the cache was emptied since the build", async () => {
+  const [site, later] = [builtSite("later"), builtSite("later")];
+  await site.request().revalidateTag([TAG]);
+  deepEqual([await site.visit("new"), await site.visit()], ["miss", "new"]);
+  await site.empty();
+  deepEqual([await later.visit("new"), await later.visit()], ["stale built", "new"]);
 });
 
 test("revalidations during an outage apply at once, and reach the other instances afterwards", async () => {

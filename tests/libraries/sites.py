@@ -15,6 +15,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib.metadata import version
 from pathlib import Path
 
+import redis
 from stage import HERE, PATIENCE, ROOT, cleanup, folder, reserve_port, spawn, until
 from test_manual import blocks, file_of
 
@@ -44,6 +45,8 @@ class Query(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         row = self.path[1:]
+        if row.startswith("commit/"):
+            self.server.versions[row.removeprefix("commit/")] += 1
         self.server.reads[row] += 1
         status, body = 503 if self.server.is_down else 200, f"{row}={self.server.versions[row]};at={time.time()};"
         time.sleep(READ_TIME)
@@ -109,6 +112,11 @@ def next_build(build: str, side: str) -> Path:
     shell(f"RENDERER=build LARDER_URL=redis://127.0.0.1:{reserve_port()} ../node_modules/.bin/next build", place, side)
     shutil.copytree(place / ".next", place / "as-built", symlinks=True)
     return place
+
+
+def predate_build(client: redis.Redis) -> None:
+    """Gives Next.js the record of revalidations of a site that was running before its build. Without one, each page of the build is stale at first."""
+    client.hset("shop:revalidations", mapping={"epoch": "1.0", "number": 1})
 
 
 def start(command: str, place: Path, urls: list[str], side: str = "larder") -> tuple[list[int], list[subprocess.Popen[bytes]]]:

@@ -3,33 +3,41 @@
 import asyncio
 import itertools
 import pickle
+import sys
 import time
 import unittest
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from importlib import import_module
+from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
 import django.conf
+import redis
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.contrib.sessions.backends.signed_cookies import SessionStore
 from django.core.cache import cache, caches
 from django.core.cache.backends.redis import RedisCache
 from django.core.cache.utils import make_template_fragment_key
 from django.core.exceptions import ImproperlyConfigured
-from django.db import transaction
+from django.db import connection, connections, transaction
 from django.http import HttpResponse
 from django.middleware.csrf import get_token
 from django.template import engines
 from django.template.response import SimpleTemplateResponse
 from django.test import RequestFactory
 from django.utils.cache import get_cache_key
+from django.utils.functional import SimpleLazyObject
 from django.views.decorators.cache import cache_page as plain_cache_page
 from django_redis import get_redis_connection
 from django_redis.cache import RedisCache as DjangoRedis
-from larder_cache import CacheError
+from larder_cache import AsyncCache, Cache, CacheError, add_tags
 from larder_cache.django import LarderCache, cache_page
-from stage import HERE, User, cluster, names, reserve_port, server, until
-from test_manual import file_of
+from larder_cache.testing import AsyncMemoryClient, MemoryClient
+from stage import HERE, User, cluster, folder, names, reserve_port, server, until
+from test_manual import file_of, write_django_app
 
 numbers = itertools.count()
 
@@ -40,11 +48,13 @@ def url(port: int = 0) -> str:
 
 def setUpModule() -> None:
     server().ask("ACL", "SETUSER", "site", "on", ">site", "~site:*", "+@all", "-@dangerous", "+info", "+role")
-    backend = {"BACKEND": "larder_cache.django.LarderCache", "LOCATION": url(), "KEY_PREFIX": "site"}
-    loader = ("django.template.loaders.locmem.Loader", {"product.html": "{% lorem 20 w random %}"})
+    backend = {"BACKEND": "larder_cache.django.LarderCache", "LOCATION": url(), "KEY_PREFIX": "site", "LARDER": {"request_timeout": 30}}
+    write_django_app(place := folder())
+    sys.path.append(str(place))
+    loader = ("django.template.loaders.locmem.Loader", {"product.html": "{{ product.price }}"})
     django.conf.settings.configure(
-        SECRET_KEY="test", ALLOWED_HOSTS=["*"], INSTALLED_APPS=["larder_cache"],
-        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+        SECRET_KEY="test", ALLOWED_HOSTS=["*"], INSTALLED_APPS=["larder_cache", "store"], DEFAULT_AUTO_FIELD="django.db.models.AutoField",
+        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": place / "db", "OPTIONS": {"init_command": "PRAGMA journal_mode=WAL; PRAGMA synchronous=OFF"}}},
         TEMPLATES=[{"BACKEND": "django.template.backends.django.DjangoTemplates", "OPTIONS": {"loaders": [loader]}}],
         CACHES={
             "default": {**backend, "OPTIONS": {"USERNAME": "site", "PASSWORD": "site"}},
@@ -69,12 +79,22 @@ def page(change: Callable[[Any, Any], object] = lambda *_: None, timeout: float 
         change(request, response)
         return response
 
-    def get(method: str = "GET", **headers: str) -> bytes:
+    def get(method: str = "GET", user: object = None, **headers: str) -> bytes:
         request = RequestFactory().generic(method, "/", headers=headers)
         request.session = SessionStore(request.COOKIES.get("sessionid"))
+        if user is not None:
+            request.user = user
         return view(request).content
 
     return get
+
+
+def elsewhere(work: Callable[[], Any]) -> Any:
+    """Runs the work as another request of this process does, outside the caller's transaction."""
+    with ThreadPoolExecutor(1) as pool:
+        result = pool.submit(work)
+        pool.submit(connections.close_all)
+        return result.result()
 
 
 def restore(file: str) -> None:
@@ -89,18 +109,60 @@ def restore(file: str) -> None:
 
 
 class Pages(unittest.TestCase):
-    def test_the_guides_page_is_invalidated_at_the_commit(self) -> None:
-        views: dict[str, Any] = {}
-        exec(file_of("python", "# views.py"), views)  # noqa: S102 - the guide's own example
+    def test_the_guides_page_is_invalidated_again_at_the_commit(self) -> None:
+        views = import_module("store.views")
+        with connection.schema_editor() as editor:
+            editor.create_model(views.Product)
+        product = views.Product.objects.create(price=10)
 
-        def state() -> tuple[bytes, int]:
-            return views["product"](RequestFactory().get("/7"), number=7).content, cache.get_or_set("price:7", next(numbers))
+        def visit() -> bytes:
+            return elsewhere(lambda: views.product(RequestFactory().get("/7"), number=product.pk).content)
 
-        old = state()
+        assert visit() == b"10.00"
         with transaction.atomic():
-            views["product_changed"](7)
-            assert state() == old
-        assert not set(state()) & set(old)
+            product.price = 20
+            product.save()
+            assert visit() == b"10.00"
+        assert visit() == b"20.00"
+
+    def test_a_page_varies_on_its_user(self) -> None:
+        users = [SimpleNamespace(is_authenticated=False), *(SimpleNamespace(pk=it, is_authenticated=True) for it in "ab")]
+        for order, wrap in itertools.product([users, users[::-1]], [lambda it: it, lambda it: SimpleLazyObject(lambda: it)]):
+            get = page()
+            first, second = ([get(user=wrap(it)) for it in order] for _ in range(2))
+            assert first == second and len(set(first)) == 3
+        get = page(lambda _, response: response.headers.setdefault("Cache-Control", "public"))
+        assert len({get(user=it) for it in users}) == 1
+        get, nameless = page(), SimpleNamespace(is_authenticated=True)
+        assert len({get(user=nameless), get(user=nameless), get(user=users[0])}) == 3
+
+    def test_a_page_is_not_stored_if_its_view_has_logged_a_user_in(self) -> None:
+        get = page(lambda request, _: setattr(request, "user", SimpleNamespace(pk=next(numbers), is_authenticated=True)))
+        assert get() != get()
+
+    def test_an_outer_value_inherits_the_tags_of_its_parts(self) -> None:
+        parts, tag = Cache(server().client, next(names), local_ttl=600), next(names)
+        self.addCleanup(parts.close)
+        fragment = engines["django"].from_string("{% load larder_cache %}{% cache 600 part tag tags=tag %}{{ it }}{% endcache %}")
+
+        def part() -> object:
+            return parts.get_or_load("k", lambda _: add_tags(tag) or next(numbers), ttl=600)
+
+        def late(_: Any) -> SimpleTemplateResponse:
+            return SimpleTemplateResponse(fragment, {"tag": tag, "it": part})
+
+        late_page = cache_page(600, key_prefix=next(names))(late)
+        reads = [
+            lambda: fragment.render({"tag": tag, "it": part}),
+            lambda: late_page(RequestFactory().get("/")).render().content,
+            page(lambda *_: fragment.render({"tag": tag, "it": part})),
+            lambda: cache.get_or_set(tag, lambda: fragment.render({"tag": tag, "it": part}) and next(numbers)),
+        ]
+        for invalidate in [parts.invalidate_tags, lambda it: (cache.invalidate_tags(it), parts.invalidate("k"))]:
+            old = [read() for read in reads]
+            assert old == [read() for read in reads]
+            invalidate(tag)
+            assert not {read() for read in reads} & set(old)
 
     def test_each_invalidation_of_a_commit_is_repeated(self) -> None:
         user = User()
@@ -144,8 +206,10 @@ class Pages(unittest.TestCase):
             lambda request, _: get_token(request),
             lambda request, _: request.session.update({"a": 1}),
         ]:
-            get = page(lambda request, response, change=change: "user" in request.headers and change(request, response))
-            assert len({get(user="a") for _ in range(3)}) == 3
+            is_private = [True]
+            get = page(lambda request, response, change=change, is_private=is_private: is_private and change(request, response))
+            assert len({get() for _ in range(3)}) == 3
+            is_private.clear()
             until(lambda get=get: len({get(), get()}) == 1)
         assert cache.stats()["waits"] == waits
 
@@ -156,6 +220,8 @@ class Pages(unittest.TestCase):
             ("cookie", page(lambda request, _: request.META.get("HTTP_COOKIE"))),
             ("cookie", page(lambda request, _: dict(request.COOKIES))),
             ("authorization", page()),
+            ("x-api-key", page(lambda request, _: request.headers.get("X-Api-Key"))),
+            ("x-api-key", page(lambda request, _: request.META.get("HTTP_X_API_KEY"))),
         ]:
             first, second = ([get(), get(**{header: "a"}), get(**{header: "b"})] for _ in range(2))
             assert first == second and len({*first, get("POST")}) == 4
@@ -327,6 +393,111 @@ class Pages(unittest.TestCase):
                 fragment = engines["django"].from_string("{% load larder_cache %}{% cache None f using=alias %}{{ it }}{% endcache %}")
                 assert len({get(), get()}) == len({fragment.render({"alias": alias, "it": it}) for it in "ab"}) == renders
         assert (caches["down"].get("k", 1), caches["down"].get_many("k"), caches["down"].set("k", 1)) == (1, {}, None)
+
+
+def backends() -> list[tuple[Any, User]]:
+    """New back ends of both kinds, with and without IGNORE_EXCEPTIONS."""
+    user = User()
+    upper = {"USERNAME": user.name, "PASSWORD": user.name}
+    ignoring = {"IGNORE_EXCEPTIONS": True}
+    kinds = [user.login, upper, upper | ignoring, user.login | ignoring | {"parser_class": "redis.connection.DefaultParser"}]
+    return [(LarderCache(url(), {"KEY_PREFIX": next(names), "OPTIONS": it}), user) for it in kinds]
+
+
+DELETIONS = [lambda it, key: it.delete(key), lambda it, key: it.delete_many([key]), lambda it, key: it.delete_pattern(f"{key}*"), lambda it, _: it.clear()]
+
+
+class Deletions(unittest.TestCase):
+    def setUp(self) -> None:
+        self.enterContext(mock.patch("larder_cache._store.log"))
+
+    def test_each_is_repeated_at_the_end_of_a_transaction(self) -> None:
+        for (one, _), delete, fails in itertools.product(backends(), DELETIONS, [False, True]):
+            with suppress(KeyError), transaction.atomic():
+                one.set("k", "old")
+                delete(one, "k")
+                assert elsewhere(lambda one=one: one.get_or_set("k", "meanwhile")) == "meanwhile"
+                if fails:
+                    raise KeyError
+            assert one.get("k") is None
+
+    def test_a_cache_repeats_its_invalidations_too(self) -> None:
+        one = Cache(server().client, next(names))
+        for invalidate in [one.invalidate, one.invalidate_tags, one.invalidate_matching]:
+            with transaction.atomic():
+                invalidate("k")
+                one.get_or_load("k", str, ttl=600, tags=["k"])
+            assert one.get("k") is None
+
+    def test_a_repetition_at_the_commit_spares_later_writes_and_locks(self) -> None:
+        for (one, _), delete in itertools.product(backends(), DELETIONS):
+            other = RedisCache(url(), {"KEY_PREFIX": one.key_prefix})
+            for write in [one.set, one.add, lambda key, value, one=one: one.set_many({key: value})]:
+                with transaction.atomic():
+                    delete(one, key := next(names))
+                    write(key, "new")
+                assert one.get(key) == "new"
+            with transaction.atomic():
+                assert one.add(key := next(names), "mine") and one.delete(key) and other.add(key, "next")
+            assert one.get(key) == "next"
+
+    def test_each_is_queued_after_a_failure_and_spares_the_same(self) -> None:
+        cases = [(*backend, delete) for delete in DELETIONS for backend in backends()]
+        for one, user, delete in cases:
+            user.allow()
+            one.set_many({"k": "old", "k-written": "old"})
+            one.add("k-lock", "mine")
+            user.forbid()
+            for key in ["k", "k-written", "k-lock"]:
+                with suppress(redis.ResponseError):
+                    delete(one, key)
+            one.set("k-written", "new")
+            assert one.get_many(["k", "k-written", "k-lock"]) == {"k-written": "new", "k-lock": "mine"}
+        for _, user, _ in cases:
+            user.allow()
+        for one, _, _ in cases:
+            until(lambda one=one: not one.renders.store.backlog.groups)
+            assert one.get_many(["k", "k-written", "k-lock"]) == {"k-written": "new", "k-lock": "mine"}
+
+    def test_clear_deletes_only_the_back_ends_keys(self) -> None:
+        others = {"celery": 1, "blog:1:k": 1, "shop:eu:1:k": 1, ":other": 1}
+        hashed = {"KEY_FUNCTION": lambda key, prefix, version: f"hashed:{version}:{hash(key)}"}
+        for kind, params, options in itertools.product(["larder", "valkey"], [{}, {"KEY_PREFIX": "shop"}, {"KEY_PREFIX": "s*", "VERSION": "v2"}, hashed], [{}, {"SOCKET_TIMEOUT": 99}]):
+            client = server(kind).client
+            client.mset(others)
+            one = LarderCache(url(server(kind).port), {**params, "OPTIONS": options})
+            one.set("k", 1)
+            one.set("k", 1, version=12)
+            assert one.clear() and not one.get("k") and not one.get("k", version=12) and client.delete(*others) == len(others)
+        self.assertRaisesRegex(ImproperlyConfigured, "fixed prefix", LarderCache(url(), {"KEY_FUNCTION": lambda key, *_: key}).clear)
+
+
+class Refreshes(unittest.TestCase):
+    def test_a_refresh_releases_its_own_connection_and_not_its_callers(self) -> None:
+        opened = []
+
+        def load(_: str) -> None:
+            connection.ensure_connection()
+            opened.append(connections["default"])
+
+        def is_released() -> bool:
+            return [bool(it.connection) for it in opened[-2:]] == [True, False]
+
+        async def scene() -> None:
+            async with ThreadSensitiveContext():
+                async with AsyncCache(client := AsyncMemoryClient(), "c", background_refresh=True, max_wait=600) as one:
+                    for _ in range(2):
+                        await one.get_or_load("k", sync_to_async(load), ttl=1, stale=600)
+                        client.advance(2)
+                assert len(opened) == 4 and is_released()
+                await sync_to_async(connections.close_all)()
+
+        with Cache(client := MemoryClient(), "c", background_refresh=True, max_wait=600) as one:
+            for _ in range(2):
+                one.get_or_load("k", load, ttl=1, stale=600)
+                client.advance(2)
+        assert len(opened) == 2 and is_released()
+        asyncio.run(scene())
 
 
 class Moving(unittest.TestCase):

@@ -20,7 +20,7 @@ const client = new (require({json.dumps(str(ROOT / "clients/node/src/testing.js"
 require("node:readline").createInterface({{ input: process.stdin }}).on("line", async (line) => {{
   client.advance(0.002);
   const reply = await client.sendCommand(JSON.parse(line));
-  console.log(JSON.stringify(Array.isArray(reply) ? reply.map((it) => (Buffer.isBuffer(it) ? String(it) : it)) : reply));
+  console.log(JSON.stringify(reply, (_, it) => (it?.type === "Buffer" ? String(Buffer.from(it)) : it)));
 }});"""
 
 
@@ -31,6 +31,7 @@ def command(draw: random.Random, tokens: dict[str, list[str]]) -> list[object]:
     rest = [*times, *draw.choice([[], ["ABSENT"]]), *(["TAGS", len(tags), *tags] if tags else [])]
     return draw.choice([
         *(["CACHE.GET", key, "LEASE", *it] for it in [[LONG], [LONG], [0], [1], [LONG, "SHARE", 0], [LONG, "SHARE", LONG]]),
+        ["CACHE.GET", key, "LEASE", LONG, "DETAILS", "LZ4", *draw.choice([[], ["WITHTAGS"]])],
         *[["CACHE.SET", key, draw.randrange(100), "TOKEN", token, *rest]] * 3,
         ["CACHE.SET", key, draw.randrange(100), *rest],
         ["CACHE.EXTEND", key, token, LONG],
@@ -40,6 +41,10 @@ def command(draw: random.Random, tokens: dict[str, list[str]]) -> list[object]:
     ])
 
 
+def text(reply: Any) -> Any:
+    return reply.decode() if isinstance(reply, bytes) else reply
+
+
 def play(ask: Callable[[list[str]], Any]) -> list[object]:
     """Returns the commands and their replies, without what is random or depends on time."""
     draw, tokens, log = random.Random(1), {key: ["0" * 32] for key in KEYS}, []
@@ -47,7 +52,9 @@ def play(ask: Callable[[list[str]], Any]) -> list[object]:
         words = list(map(str, command(draw, tokens)))
         reply = ask(words)
         if isinstance(reply, list):
-            state, value, token, *lease = (it.decode() if isinstance(it, bytes) else it for it in reply)
+            state, value, token, *lease = map(text, reply)
+            if isinstance(value, list):
+                value = [value[0] > 0, *map(text, value[1:3]), *(sorted(map(text, tags)) for tags in value[3:])]
             tokens[words[1]] += [token] if token else []
             reply = [state, value, bool(token), len(lease)]
         # The count of deleted keys may include those that have just expired.

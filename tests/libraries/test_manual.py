@@ -11,7 +11,7 @@ from stage import PATIENCE, ROOT, Server, folder
 
 PAGES = ["docs/apps/caching.md", "clients/python/README.md", "clients/node/README.md", "docs/apps/patterns.md"]
 # `check manual` plays the other blocks of these pages.
-FRAMEWORK_PAGES = ["docs/apps/django.md", "docs/apps/node.md"]
+FRAMEWORK_PAGES = ["docs/apps/django.md", "docs/apps/node.md", "docs/apps/caching.md"]
 USE_DJANGO = """
 from django.conf import settings
 from django.core.cache import cache
@@ -29,6 +29,13 @@ def blocks(language, pages=PAGES):
 def file_of(language: str, first_line: str) -> str:
     """A block that is a file of an application. The tests of the frameworks run it."""
     return next(block for block in blocks(language, FRAMEWORK_PAGES) if block.startswith(first_line))
+
+
+def write_django_app(place: Path) -> None:
+    """Makes the guide's files the application `store`."""
+    (place / "store").mkdir()
+    for name, text in {"__init__.py": "", **{it: file_of("python", f"# {it}") for it in ["models.py", "views.py"]}}.items():
+        (place / "store" / name).write_text(text)
 
 
 def run_examples(python, project, env=None):

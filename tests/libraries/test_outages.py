@@ -244,7 +244,7 @@ class Python(unittest.TestCase):
 
     def test_warming_does_not_wait_for_the_pause_after_an_outage(self) -> None:
         cache = Cache(self.client, self.name)
-        with mock.patch("larder_cache._store.PAUSE", 600), mock.patch.object(self.client, "execute_command", side_effect=redis.ConnectionError):
+        with mock.patch("larder_cache._store.PAUSE", 600), mock.patch.object(cache._engine.runtime, "send", side_effect=redis.ConnectionError):
             for _ in range(3):
                 cache.get("k")
             self.assertRaises(CacheError, cache.invalidate, "k")

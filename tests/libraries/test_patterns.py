@@ -115,9 +115,8 @@ class GetAndSet(unittest.TestCase):
         for kind, other in zip(LIBRARIES, LIBRARIES[::-1]):
             writer = worker(kind).open(port=own.port, compress_above=100)
             writer.tell(f'set k "{text}" t')
-            # A reader without the option asks for compressed values once it has seen a large one.
             reader = worker(other).open(writer.name, own.port)
-            assert sent_for(writer, "read k") < len(text) / 10 < sent_for(reader, "read k")
+            assert sent_for(writer, "read k") < len(text) / 10
             assert sent_for(reader, "read k") < len(text) / 10
             assert own.ask("CACHE.GET", f"{writer.name}:k")[1] == f'"{text}"'.encode()
             own.client.setrange(f"{writer.name}:k", own.client.strlen(f"{writer.name}:k"), "damage")
@@ -142,18 +141,22 @@ class GetAndSet(unittest.TestCase):
         Cache(server().client, key, compress_above=0).set("k", "v" * 1000, ttl=600)
         assert [ask("CACHE.GET", f"{key}:k", "DETAILS", it)[1][1] for it in ["PLAIN", "LZ4"]] == [b"plain", b"lz4"]
 
-    def test_a_server_without_details_is_asked_once(self) -> None:
+    def test_a_server_that_reports_no_tags_is_asked_once(self) -> None:
         refusals = []
 
         class Released:
             def execute_command(self, *words: object, **options: object) -> object:
-                if "DETAILS" in words:
+                if "WITHTAGS" in words:
                     refusals.append(words)
                     raise redis.ResponseError("syntax error")
                 return server().ask(*words, **options)
 
-        cache = Cache(Released(), next(names), compress_above=0)
-        assert cache.get_or_load("k", lambda key: key * 1000, ttl=600) == cache.get("k") == "k" * 1000
+        cache, rows = Cache(Released(), next(names)), [2, 1]
+        with self.assertLogs("larder_cache"):
+            for expected in [1, 2]:
+                cache.set("part", rows.pop(), ttl=600, tags=["t"])
+                assert cache.get_or_load("k", lambda _: cache.get_or_load("part", str, ttl=600, tags=["t"]), ttl=600) == cache.get("k") == expected
+                cache.invalidate_tags("t")
         assert len(refusals) == 1 and not cache.stats()["waits"]
 
 

@@ -17,7 +17,7 @@ from stage import PATIENCE, names, reserve_port, server, until
 
 
 def backend(prefix, port=None):
-    options = {"OPTIONS": {"socket_timeout": PATIENCE}, "LARDER": {"timeout": PATIENCE, "lease": 600}}
+    options = {"OPTIONS": {"socket_timeout": PATIENCE}, "LARDER": {"timeout": PATIENCE, "max_wait": PATIENCE, "request_timeout": PATIENCE, "lease": 600}}
     return LarderCache(f"redis://127.0.0.1:{port or server().port}", {"KEY_PREFIX": prefix, **options})
 
 
@@ -26,7 +26,7 @@ class Python(unittest.TestCase):
         cache = Cache(server().client, next(names), codec=pickle)
         cache.get_or_load(1, str, ttl=0.001, stale=600)
         time.sleep(0.01)
-        assert cache.get_or_load(1, lambda _: {threading.get_ident()}, ttl=600) == {threading.get_ident()}
+        assert cache.get_or_load(1, lambda _: {threading.get_ident()}, ttl=600, stale=600) == {threading.get_ident()}
 
     def test_a_hit_on_its_way_is_not_shared_after_an_invalidation(self):
         name, answered, resume = next(names), threading.Event(), threading.Event()
@@ -49,7 +49,7 @@ class Python(unittest.TestCase):
 
     def test_readers_do_not_wait_for_a_load_that_has_lost_its_lease(self):
         name, began, resume = next(names), threading.Event(), threading.Event()
-        cache = Cache(server().client, name, lease=1, timeout=PATIENCE)
+        cache = Cache(server().client, name, lease=1, timeout=PATIENCE, max_wait=PATIENCE)
         with ThreadPoolExecutor() as pool:
             pool.submit(cache.get_or_load, "k", lambda _: began.set() or resume.wait(2 * PATIENCE), ttl=600)
             began.wait(PATIENCE)
@@ -73,13 +73,6 @@ class Python(unittest.TestCase):
 
         cache = AsyncCache(Stubborn(), "stubborn", request_timeout=0.01)
         assert asyncio.run(cache.get_or_load("k", lambda key: asyncio.sleep(0, key), ttl=600)) == "k"
-
-    def test_a_client_without_a_timeout_is_reported_once(self) -> None:
-        careless = redis.Redis(socket_timeout=None)
-        with self.assertLogs("larder_cache") as logs:
-            for client in [careless, careless, server().client]:
-                Cache(client, "advice")
-        assert ["socket_timeout" in line for line in logs.output] == [True]
 
     def test_no_thread_starts_under_a_lock(self) -> None:
         """Under gevent that switches greenlets, and the next one may then block the process on the lock."""

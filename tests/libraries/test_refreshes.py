@@ -216,7 +216,7 @@ class Python(unittest.TestCase):
         cache, calls = Cache(MemoryClient(), "c"), []
 
         class Shop:
-            @cache.cached("{number}:{language}", ttl=600)
+            @cache.cached("{number}:{language}", ttl=600, ignore=["self"])
             def title(self, number: int, language: str = "en") -> None:
                 calls.append((number, language))
 
@@ -245,5 +245,5 @@ class Python(unittest.TestCase):
         with Cache(client, "c", background_refresh=True, max_wait=NEVER) as cache:
             cache.set("k", "old", ttl=60, stale=6000)
             client.advance(timedelta(minutes=2))
-            assert cache.get_or_load("k", lambda _: time.sleep(0.05) or tenant.get(), ttl=600) == "old"
+            assert cache.get_or_load("k", lambda _: time.sleep(0.05) or tenant.get(), ttl=600, stale=6000) == "old"
         assert Cache(client, "c").get("k") == "shop"

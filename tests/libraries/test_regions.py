@@ -7,7 +7,7 @@ from functools import cache
 
 import redis
 from larder_cache import Cache, CacheError
-from larder_cache._django_values import delete_matching
+from larder_cache.django import LarderCache
 from stage import LIBRARIES, Server, Worker, each, until, worker
 
 
@@ -15,10 +15,14 @@ from stage import LIBRARIES, Server, Worker, each, until, worker
 def regions() -> tuple[Server, Server]:
     eu, us = Server(), Server()
     members = [f"eu=127.0.0.1:{eu.port}", f"us=127.0.0.1:{us.port}"]
-    command = [os.environ["LARDER"], "geo", "create", "--invalidate", "", "--shared", "shared", *members, "--yes"]
+    command = [os.environ["LARDER"], "geo", "create", "--invalidate", "", "--shared", "shared", "--shared", "shop:1:session", *members, "--yes"]
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
     until(lambda: all(it.client.info("regions")["region_rules"] == 3 for it in (eu, us)))
     return eu, us
+
+
+def backend(region: Server, **options: str) -> LarderCache:
+    return LarderCache(f"redis://127.0.0.1:{region.port}", {"KEY_PREFIX": "shop", "OPTIONS": options})
 
 
 class Regions(unittest.TestCase):
@@ -45,8 +49,18 @@ class Regions(unittest.TestCase):
     def test_django_deletes_a_pattern_everywhere_or_raises(self) -> None:
         eu, us = regions()
         us.ask("SET", "shop:1:price", "old")
-        delete_matching(eu.client, "shop:1:*", 1000)
+        backend(eu).delete_pattern("*")
         until(lambda: not us.client.exists("shop:1:price"))
         eu.ask("ACL", "SETUSER", "limited", "on", ">secret", "~*", "+@all", "-cache.invalidate")
         with self.assertRaises(redis.exceptions.NoPermissionError):
-            delete_matching(redis.Redis("127.0.0.1", eu.port, username="limited", password="secret"), "shop:1:*", 1000)
+            backend(eu, username="limited", password="secret").delete_pattern("price*")
+        eu.ask("ACL", "SETUSER", "limited", "+@all")
+
+    def test_clear_reaches_the_other_region_and_spares_shared_keys(self) -> None:
+        eu, us = map(backend, regions())
+        eu.set_many({"session": 1, "menu": 1})
+        us.set("title", 1)
+        until(lambda: us.get("session"))
+        eu.clear()
+        until(lambda: not us.get("title"))
+        assert (eu.get("menu"), eu.get("session"), us.get("session")) == (None, 1, 1)

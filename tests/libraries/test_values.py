@@ -5,18 +5,20 @@ import os
 import random
 import subprocess
 import unittest
-from collections import namedtuple
+from collections import defaultdict, namedtuple
 from dataclasses import dataclass, make_dataclass
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from http import HTTPStatus
 from typing import Any
+from unittest import mock
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import pydantic
 import redis.asyncio
 import valkey.asyncio
+from django.utils.safestring import SafeString
 from larder_cache import AsyncCache, Cache, CacheError, TypedJson
 from stage import HERE, PATIENCE, Server, folder, names, reserve_port, server, until
 
@@ -64,12 +66,11 @@ class Values(unittest.TestCase):
             with self.assertLogs("larder_cache"):
                 assert [cache.get_or_load(it, str, ttl=600) for it in ["plain", key]] == [{"a": [1]}, key]
 
-    def test_json_warns_once_of_a_change(self) -> None:
-        for changed in [{7: 3}, [(1, 2)], {"a": HTTPStatus.OK}]:
-            cache, rows = Cache(server().client, next(names)), [{"a": [1.5, None]}, changed, changed]
-            for key, warns in enumerate([False, True, False]):
-                with (self.assertLogs if warns else self.assertNoLogs)("larder_cache"):
-                    cache.get_or_load(key, rows.__getitem__, ttl=600)
+    def test_a_value_that_would_change_is_refused_with_the_cure(self) -> None:
+        cache = Cache(server().client, next(names))
+        for changed in [{"a": HTTPStatus.OK}, [Row(1)], defaultdict(list), {SafeString("a"): 1}]:
+            self.assertRaisesRegex(TypeError, r"codec=TypedJson\(", cache.get_or_load, "k", lambda _, changed=changed: changed, ttl=600)
+        assert cache.get("k", "missing") == "missing"
 
     def test_counters(self) -> None:
         events: list[str] = []
@@ -81,12 +82,13 @@ class Values(unittest.TestCase):
 
     def test_valkey_py_in_an_outage(self) -> None:
         address = {"host": "127.0.0.1", "port": reserve_port()}
-        cache, async_cache = Cache(valkey.Valkey(**address), "c"), AsyncCache(valkey.asyncio.Valkey(**address), "c")
+        cache, async_cache = Cache(valkey.Valkey(**address), "c", request_timeout=0.1), AsyncCache(valkey.asyncio.Valkey(**address), "c")
         with self.assertLogs("larder_cache"):
             assert cache.get_or_load("k", str, ttl=600) == "k" and cache.stats()["fallbacks"] == 1
             assert asyncio.run(async_cache.get_or_load("k", lambda key: asyncio.sleep(0, key), ttl=600)) == "k"
         self.assertRaises(CacheError, cache.invalidate_tags, "t")
-        self.assertRaises(CacheError, cache.close)
+        with mock.patch("larder_cache._backlog.LAST_TRY", 0):
+            self.assertRaises(CacheError, cache.close)
 
     def test_a_lease_is_released_after_a_lost_connection_or_a_cancellation(self) -> None:
         class Flaky(redis.asyncio.Redis):

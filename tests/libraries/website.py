@@ -2,21 +2,27 @@
 
 import asyncio
 import os
+from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
+from types import SimpleNamespace
 from typing import Any
 from urllib.request import urlopen
 
+import redis
 from django.conf import settings
 from django.contrib import auth
 from django.core.asgi import get_asgi_application
 from django.core.cache import cache
 from django.core.management import call_command
 from django.core.wsgi import get_wsgi_application
+from django.db import transaction
 from django.http import Http404, HttpResponse, HttpResponseRedirect
 from django.middleware.csrf import get_token
 from django.template.response import TemplateResponse
 from django.urls import path
 from django.utils.cache import get_cache_key
 from django.views.decorators.cache import cache_page as own_cache_page
+from larder_cache import Cache
 from larder_cache.django import cache_page as larder_cache_page
 
 IS_OWN = os.environ["SIDE"] == "own"
@@ -32,11 +38,24 @@ settings.configure(
         "django.contrib.sessions.middleware.SessionMiddleware",
         "django.middleware.csrf.CsrfViewMiddleware",
         "django.contrib.auth.middleware.AuthenticationMiddleware",
+        f"{__name__}.token_login",
     ],
     TEMPLATES=[{"BACKEND": "django.template.backends.django.DjangoTemplates", "OPTIONS": LOADING}],
     DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "site.db"}},
-    CACHES={"default": {"BACKEND": BACKEND, "LOCATION": os.environ["LARDER_URL"], "LARDER": {"max_wait": 20}}},
+    CACHES={"default": {"BACKEND": BACKEND, "LOCATION": os.environ["LARDER_URL"], "LARDER": {"max_wait": 20, "request_timeout": 5}}},
 )
+rows = Cache(redis.Redis.from_url(os.environ["LARDER_URL"]), "row")
+
+
+def token_login(respond: Any) -> Any:
+    def middleware(request: Any) -> Any:
+        if name := request.headers.get("X-Token"):
+            request.user = SimpleNamespace(pk=name, username=name, is_authenticated=True)
+        return respond(request)
+
+    return middleware
+
+
 application, asgi = get_wsgi_application(), get_asgi_application()
 
 
@@ -64,6 +83,26 @@ async def async_page(request: Any, row: str) -> HttpResponse:
     return HttpResponse(await asyncio.to_thread(read, row))
 
 
+def value(request: Any, row: str) -> HttpResponse:
+    """Larder's side uses the library with its default arguments."""
+
+    def load(_: object = None) -> dict[object, Any]:
+        return {"text": read(row), 7: (Decimal("1.10"), b"\xff")}
+
+    ttl = 3 if row.startswith("short") else 600
+    found = cache.get_or_set(row, load, ttl) if IS_OWN else rows.get_or_load(row, load, ttl=ttl, tags=[row])
+    return HttpResponse(f"{found['text']} {found[7]}")
+
+
+def save(request: Any, row: str) -> HttpResponse:
+    """Another visitor comes between the invalidation and the commit."""
+    with transaction.atomic(), ThreadPoolExecutor() as visitor:
+        cache.delete(row) if IS_OWN else rows.invalidate_tags(row)
+        visitor.submit(value, request, row).result()
+        read(f"commit/{row}")
+    return HttpResponse()
+
+
 def purge(request: Any) -> HttpResponse:
     request.path, request.META["QUERY_STRING"] = request.GET["path"], ""
     return HttpResponse(cache.delete(get_cache_key(request)))
@@ -74,6 +113,10 @@ urlpatterns = [
     path("page/<row>", cache_page(600)(page)),
     path("async/<row>", cache_page(600)(async_page)),
     path("purge", purge),
+    path("value/<row>", value),
+    path("outer/<row>", cache_page(600)(value)),
+    path("save/<row>", save),
+    path("account", cache_page(600)(lambda request: HttpResponse(f"user={request.user.username};"))),
     path("item/<row>", larder_cache_page(600, tags=["{row}"], stale=600)(lambda request, row: HttpResponse(read(row)))),
     path("me", cache_page(600)(lambda request: HttpResponse(f"{request.user} {read('me')}"))),
     path("form", cache_page(600)(lambda request: HttpResponse(get_token(request)))),

@@ -42,11 +42,12 @@ async function loader(keys, { addTags }) {
 const report = (values) => console.log("got", ...values.map((value) => (value === null ? "none" : `${value}`)));
 const verbs = {
   async open(name, port, json) {
-    const { mode, node, ttl = 600, ...options } = JSON.parse(json.replace(/_(\w)/g, (_, letter) => letter.toUpperCase()));
+    const { mode, node, ttl = 600, stale = 600, ...options } = JSON.parse(json.replace(/_(\w)/g, (_, letter) => letter.toUpperCase()));
     delete options.python;
-    policy = { ttl: typeof ttl === "object" ? (value) => ttl[value ?? "none"] ?? 600 : ttl, stale: 600 };
+    for (const name in options) options[name] ??= undefined;
+    policy = { ttl: typeof ttl === "object" ? (value) => ttl[value ?? "none"] ?? 600 : ttl, stale: stale ?? undefined };
     const onWarning = (message) => console.log("warning", message);
-    cache = new Cache(await connect(Number(port), mode, node), name, { timeout: 120, requestTimeout: 120, lease: 600, onWarning, ...options });
+    cache = new Cache(await connect(Number(port), mode, node), name, { timeout: 120, maxWait: 600, requestTimeout: 120, lease: 600, onWarning, ...options });
   },
   get(key, count, ...tags) {
     const call = (_, number) => cache.getOrLoad(key.replace("#", number), loader, { ...policy, tags }).catch((error) => error.name);
@@ -81,6 +82,7 @@ const verbs = {
   },
   read: (key) => cache.get(key).then((value) => (value === undefined ? "missing" : `${value ?? "none"}`)),
   set: (key, value, ...tags) => cache.set(key, JSON.parse(value), { ...policy, tags }),
+  copy: (from, to) => cache.get(from).then((value) => (value === undefined ? "missing" : cache.set(to, value, policy))),
   waits: () => `${cache.stats().waits}`,
   answer: (...words) => loads.shift()(words),
   invalidate: (key) => cache.invalidate(key),

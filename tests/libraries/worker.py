@@ -94,12 +94,13 @@ class Worker:
         except (LookupError, ValueError, CacheError):
             say("got", name, "fail")
 
-    def open(self, name, port, *, mode="", python=None, node=None, ttl=600, request_timeout=120, **options):
+    def open(self, name, port, *, mode="", python=None, node=None, ttl=600, stale=600, request_timeout=120, **options):
         chosen = (lambda value: ttl.get(str(value).lower(), 600)) if isinstance(ttl, dict) else ttl
-        self.policy = {"ttl": chosen, "stale": 600}
-        client = connect(int(port), mode, {"socket_timeout": 120 if IS_ASYNC else request_timeout, **(python or {})})
-        options = {"timeout": 120, "lease": 600, **options}
-        self.cache = AsyncCache(client, name, request_timeout=request_timeout, **options) if IS_ASYNC else Cache(client, name, **options)
+        self.policy = {"ttl": chosen, "stale": stale}
+        client = connect(int(port), mode, python or {})
+        options = {"timeout": 120, "max_wait": 600, "lease": 600, "request_timeout": request_timeout, **options}
+        options = {name: value for name, value in options.items() if value is not None}
+        self.cache = (AsyncCache if IS_ASYNC else Cache)(client, name, **options)
 
     async def obey(self, words):
         match words:
@@ -134,6 +135,10 @@ class Worker:
                 return str(await self.run(self.cache.get, key, "missing")).lower()
             case ["set", key, value, *tags]:
                 await self.run(self.cache.set, key, json.loads(value), tags=tags, **self.policy)
+            case ["copy", source, target]:
+                if (value := await self.run(self.cache.get, source, self)) is self:
+                    return "missing"
+                await self.run(self.cache.set, target, value, **self.policy)
             case ["waits"]:
                 return str(self.cache.stats()["waits"])
             case ["answer", *answer]:

@@ -37,6 +37,8 @@ class Backlog {
   #dropped = new FinalizationRegistry((reference) => this.#members.delete(reference));
   #size = 0;
   #isAttended = false;
+  /** The last repetition has failed for lack of a right, which waiting does not fix. */
+  #isRefused = false;
   /** Is set once a pattern has outlasted the client's own timeout. */
   #sweepTimeout = 0;
   isStopped = false;
@@ -80,13 +82,12 @@ class Backlog {
     if (lost) store.warnOnce("lost", `Failed invalidations are lost, so their entries stay until their TTLs end: ${lost}`);
   }
 
-  /** Tries once, and again while the client has no connection. @param {Member} member @param {() => boolean} isPending */
+  /** Tries until the server has or refuses the items, or the time is over. @param {Member} member @param {() => boolean} isPending */
   async #lastTry(member, isPending) {
     const deadline = now() + LAST_TRY;
     while (isPending() && now() < deadline) {
-      const wasOffline = member.store.isOffline();
       await member.store.withConnection((store) => this.repeat({ ...member, store }), deadline - now()).catch(() => {});
-      if (!isPending() || (!wasOffline && !member.store.isOffline())) return;
+      if (!isPending() || this.#isRefused) return;
       await sleep(RETRY_MS);
     }
   }
@@ -95,6 +96,21 @@ class Backlog {
   covers(name, scope) {
     const { keys, tags, patterns } = this.#groups;
     return Boolean(keys.get("")?.has(name)) || tags.has(scope) || [...patterns.keys()].some((prefix) => name.startsWith(prefix));
+  }
+
+  /** An entry may have inherited tags of any scope. @param {string[]} tags */
+  hasAnyTag(tags) {
+    return [...this.#groups.tags.keys()].some((scope) => tags.some((tag) => tag.startsWith(`${scope}:`)));
+  }
+
+  /** Returns a function for a write that begins now to call after its success. It withdraws the earlier deletions of the key. @param {string} name */
+  superseder(name) {
+    const items = this.#groups.keys.get("");
+    const earlier = items?.get(name);
+    return () => {
+      if (earlier && items?.get(name) === earlier && items.delete(name)) this.#size -= name.length + ITEM_BYTES;
+      return true;
+    };
   }
 
   /** @param {Member} member @param {Kind} kind @param {string[]} items */
@@ -160,13 +176,17 @@ class Backlog {
 
   /** Says for each item whether it needs no further repetition. @param {Member} member @param {Kind} kind @param {string} owner @param {string[]} items */
   async #send({ store, timeout }, kind, owner, items) {
-    if (kind === "keys") return Promise.all(items.map((name) => within(store.delete([name]), timeout).then(() => true, () => false)));
+    const fail = (/** @type {unknown} */ error) => {
+      this.#isRefused = /NOPERM/.test(`${error}`);
+      return false;
+    };
+    if (kind === "keys") return Promise.all(items.map((name) => within(store.delete([name]), timeout).then(() => true, fail)));
     let isSlow = false;
     const work = kind === "tags" ? store.deleteTagged(owner, items) : store.deleteMatching(items[0], this.#sweepTimeout);
     const isDone = await within(work, Math.max(timeout, this.#sweepTimeout)).then(() => true, (error) => {
       isSlow = error instanceof CacheTimeout || /timeout|max retries/i.test(`${error}`);
       // Without the server's support, no entry has tags.
-      return error instanceof TagsUnsupported;
+      return error instanceof TagsUnsupported || fail(error);
     });
     if (kind === "patterns") this.#sweepTimeout = isSlow ? Math.min(Math.max(2 * this.#sweepTimeout, 4), SWEEP_TIMEOUT_MAX) : 0;
     return items.map(() => isDone);

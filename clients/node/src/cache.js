@@ -6,9 +6,10 @@
 const { backlogOf } = require("./backlog.js");
 const { driverFor } = require("./driver.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
+const { Keys } = require("./functions.js");
 const { checkLifetime, timesOf } = require("./lifetime.js");
-const { outerLoads } = require("./loading.js");
-const { Local } = require("./local.js");
+const { accepts, handed, outerLoads } = require("./loading.js");
+const { Local, noteInvalidated } = require("./local.js");
 const { Miss } = require("./miss.js");
 const { Refreshes } = require("./refreshes.js");
 const { settingsFor } = require("./settings.js");
@@ -49,6 +50,8 @@ class Cache {
   #refreshChecks = new Map();
   /** The invalidations that have neither succeeded nor reached the backlog. @type {Set<Promise<void>>} */
   #invalidations = new Set();
+  /** @type {Map<string, string>} */
+  #keyOwners = new Map();
   /** @type {Parts} */
   #parts;
   #store;
@@ -141,10 +144,10 @@ class Cache {
     for (let running; (running = this.#flights.get(name)); ) {
       const shared = await running.catch(() => undefined);
       if (shared && shared.state !== "hit") return this.#miss({ key, name, entry: shared.token ? empty("busy") : shared }, call);
-      if (shared && shared.validAt > call.began) return this.#hit(this.#store.decode(shared.data));
+      if (shared && accepts(call, shared)) return this.#hit(this.#store.decode(handed(this.#parts, shared, call).data));
     }
 
-    const flight = this.#store.read(name, call.tags.length > 0);
+    const flight = this.#store.read(name, call);
     this.#flights.set(name, flight);
     let entry;
     try {
@@ -156,7 +159,7 @@ class Cache {
     if (entry.token) [{ entry }] = this.#parts.refreshes.takeOver(this.#parts, call, [{ key, name, entry }]);
     if (entry.state !== "hit" || entry.token) return this.#miss({ key, name, entry }, call);
     this.#local?.put(name, entry);
-    return this.#hit(entry.value);
+    return this.#hit(handed(this.#parts, entry, call).value);
   }
 
   /** @param {readonly any[]} keys @param {Call} call */
@@ -169,7 +172,7 @@ class Cache {
       if (kept) values.set(name, this.#hit(this.#store.decode(kept.data)));
     }
     const names = [...byName.keys()].filter((name) => !values.has(name));
-    let entries = await this.#store.readAll(names, call.tags.length > 0);
+    let entries = await this.#store.readAll(names, call);
     if (entries.some((it) => it.isStale)) entries = await Promise.all(entries.map((it, at) => this.#checkRefresh(names[at], it)));
     const items = names.map((name, at) => ({ key: byName.get(name), name, entry: entries[at] }));
     if (call.isWarming && entries.some((it) => it.state === "down")) {
@@ -182,7 +185,7 @@ class Cache {
         unserved.push({ key, name, entry });
         continue;
       }
-      values.set(name, this.#hit(entry.value));
+      values.set(name, this.#hit(handed(this.#parts, entry, call).value));
       this.#local?.put(name, entry);
     }
     if (unserved.length) for (const [name, value] of await new Miss(this.#parts, call).values(unserved)) values.set(name, value);
@@ -200,7 +203,7 @@ class Cache {
     // No refresh would follow, so a stale value counts as missing.
     if (entry.state !== "hit" || entry.isStale) return void this.#store.count("misses");
     this.#local?.put(name, entry);
-    return this.#hit(entry.value);
+    return this.#hit(handed(this.#parts, entry).value);
   }
 
   /** @param {Key} key @param {unknown} value @param {Omit<Policy, "signal">} policy */
@@ -213,7 +216,8 @@ class Cache {
     const store = async () => {
       const [data, times] = [this.#store.encode(value), timesOf(call, value)];
       if (!times || !this.#store.acceptsTags(tags)) return false;
-      return this.#store.put(name, data, times, tags).then(() => true, (error) => {
+      const supersede = this.#store.backlog.superseder(name);
+      return this.#store.put(name, data, times, tags).then(supersede, (error) => {
         if (error instanceof TagsUnsupported || error instanceof SharedKey) throw error;
         return this.#store.warn("A value was not stored", error);
       });
@@ -224,12 +228,13 @@ class Cache {
     if (refusal) throw refusal;
   }
 
-  /** @param {(...args: any) => unknown} fn @param {(...args: any) => Policy & {key: Key}} describe */
-  cached(fn, describe) {
-    const cache = this;
+  /** @param {(...args: any) => unknown} fn @param {(...args: any) => Policy & {key: Key}} describe @param {{ignore?: readonly (number | "this")[]}} options */
+  cached(fn, describe, { ignore = [] } = {}) {
+    const [cache, keys] = [this, new Keys(fn, describe, ignore, this.#keyOwners)];
     /** @this {unknown} @param {unknown[]} args */
     async function read(...args) {
       const { key, ...policy } = describe.apply(this, args);
+      keys.check(this, args, key);
       return cache.getOrLoad(key, () => fn.apply(this, args), policy);
     }
     /** @this {unknown} @param {unknown[]} args */
@@ -302,6 +307,7 @@ class Cache {
       for (const name of names ?? this.#flights.keys()) this.#flights.delete(name);
       for (const name of names ?? []) this.#parts.crowds.delete(name);
       this.#local?.forget(names);
+      if (kind === "tags") noteInvalidated(scopedTags(this.#scope, items));
     }
   }
 
@@ -356,11 +362,11 @@ class Cache {
   /** Gets a token if the refresh of a stale entry is overdue, so that a hung one does not keep it stale. @param {string} name @param {Entry} entry */
   async #checkRefresh(name, entry) {
     const { crowds, settings: { maxWait } } = this.#parts;
-    if (!entry.isStale || entry.token || maxWait === Infinity || this.#store.isResting(name)) return entry;
+    if (!entry.isStale || entry.token || this.#store.isResting(name)) return entry;
     if (now() < (this.#refreshChecks.get(name) ?? 0) || crowds.get(name)?.loads.some((load) => load.entry.lease)) return entry;
     if (this.#refreshChecks.size >= REFRESH_CHECKS_MAX) this.#refreshChecks.clear();
     this.#refreshChecks.set(name, now() + maxWait / 4);
-    const again = await this.#store.read(name, false, true);
+    const again = await this.#store.read(name, { tags: [], stale: Infinity }, true);
     return ownsLease(again) || (again.state === "hit" && again.lease && now() >= again.lease.began + maxWait) ? again : entry;
   }
 }

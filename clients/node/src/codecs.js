@@ -1,29 +1,32 @@
 // Conversions between values and bytes.
+//
+// A value that JSON keeps is plain JSON. In any other, `{"$larder": type, "value": ...}` stands for each part that JSON would change, and
+// the text follows a prefix that is no JSON. A reader that does not know the format therefore has a miss. _codecs.py has the same format.
 "use strict";
 
 /** @import { Codec, Conversion } from "./index.js" */
 
 const MARK = "$larder";
-
-/** @type {Codec} */
-const json = { encode: JSON.stringify, decode: (data) => JSON.parse(data.toString()) };
+const TYPED = "\0typed";
+/** The first finds most texts harmless, and is much faster than the second, which finds their strings and numbers. */
+const [LONG_NUMBER, TOKENS] = [/[^.\d]\d\d\d\d\d\d\d\d\d\d\d\d\d\d\d\d|^\d{16}/, /"[^"\\]*(?:\\.[^"\\]*)*"|\d[\d.eE+-]*/g];
 
 /** Names a value's type without `instanceof`, which fails across Jest's contexts. @param {any} value @returns {string} */
 function typeOf(value) {
-  if (value === null || typeof value === "string" || typeof value === "boolean" || Number.isFinite(value)) return "scalar";
-  return typeof value === "object" ? (Object.getPrototypeOf(value)?.constructor?.name ?? "Object") : typeof value;
+  if (value === null || typeof value === "string" || typeof value === "boolean" || (Number.isFinite(value) && !Object.is(value, -0))) return "scalar";
+  if (typeof value !== "object") return typeof value;
+  const prototype = Object.getPrototypeOf(value);
+  if (!prototype) return "dictionary";
+  return Object.hasOwn(prototype, "constructor") ? prototype.constructor.name : "derived object";
 }
 
-/** Names the type of the first part of a value that JSON changes. @param {any} value @returns {string | undefined} */
-function changedByJson(value) {
-  const type = typeOf(value);
-  if (type !== "Array" && type !== "Object") return type === "scalar" ? undefined : type;
-  // A property that is left out still reads as undefined.
-  for (const item of type === "Array" ? value : Object.values(value).filter((it) => it !== undefined)) {
-    const changed = changedByJson(item);
-    if (changed) return changed;
-  }
-  return undefined;
+/** @param {object} value */
+const isMarker = (value) => MARK in value && "value" in value && Object.keys(value).length === 2;
+
+/** Whether an object has properties that its items do not cover, or an array has holes. @param {any} value */
+function hasMoreThanItems(value) {
+  const hasSymbols = Object.getOwnPropertySymbols(value).some((it) => Object.prototype.propertyIsEnumerable.call(value, it));
+  return hasSymbols || (Array.isArray(value) && Object.keys(value).length !== value.length);
 }
 
 /** @type {Record<string, Omit<Conversion, "type">>} */
@@ -35,43 +38,97 @@ const BUILT_IN = {
   Uint8Array: { encode: (it) => Buffer.from(it), decode: (it) => new Uint8Array(it) },
   URL: { encode: String, decode: (it) => new URL(it) },
   Object: { encode: Object.entries, decode: Object.fromEntries },
+  dictionary: { encode: Object.entries, decode: (it) => Object.setPrototypeOf(Object.fromEntries(it), null) },
   bigint: { encode: String, decode: BigInt },
-  number: { encode: String, decode: Number },
+  number: { encode: (it) => (Object.is(it, -0) ? "-0" : `${it}`), decode: Number },
   undefined: { encode: () => null, decode: () => undefined },
 };
 
-/** @param {Record<string, Conversion>} classes @returns {Codec} */
-function typedJson(classes = {}) {
-  const conversions = new Map(Object.entries({ ...BUILT_IN, ...classes }));
-  const names = Object.keys(classes);
-
-  /** @param {string} type */
-  function conversionFor(type) {
-    const conversion = conversions.get(type);
-    if (!conversion) throw new TypeError(`cannot store a ${type}: convert it, or describe its class to typedJson`);
-    return conversion;
-  }
-
-  /** @param {any} value @param {(item: any) => unknown} convert */
-  function mapItems(value, convert) {
-    return Array.isArray(value) ? Array.from(value, convert) : Object.fromEntries(Object.entries(value).map(([key, it]) => [key, convert(it)]));
-  }
-
-  /** @param {any} value @returns {unknown} */
-  function mark(value) {
-    const type = names.find((name) => value instanceof classes[name].type) ?? typeOf(value);
-    if (type === "scalar") return value;
-    if (type === "Array" || (type === "Object" && !(MARK in value))) return mapItems(value, mark);
-    return { [MARK]: type, value: mark(conversionFor(type).encode(value)) };
-  }
-
-  /** @param {any} value @returns {unknown} */
-  function restore(value) {
-    if (value === null || typeof value !== "object") return value;
-    return MARK in value ? conversionFor(value[MARK]).decode(restore(value.value)) : mapItems(value, restore);
-  }
-
-  return { encode: (value) => json.encode(mark(value)), decode: (data) => restore(json.decode(data)) };
+/** A Date has neither microseconds nor a time without a zone. @param {string} text */
+function readDatetime(text) {
+  const [, moment, offset] = /^(.{19}(?:\.\d{3}(?=000))?)(?:000)?([+-]\d\d:\d\d)(?: |$)/.exec(text) ?? [];
+  if (!moment) throw new RangeError("a Date cannot represent this time");
+  return new Date(moment + offset);
 }
 
-module.exports = { changedByJson, json, typedJson };
+/** The types of the Python library that JavaScript can represent. @type {Record<string, (stored: any) => unknown>} */
+const FROM_PYTHON = {
+  datetime: readDatetime,
+  tuple: (it) => it,
+  set: BUILT_IN.Set.decode,
+  frozenset: BUILT_IN.Set.decode,
+  dict: BUILT_IN.Map.decode,
+  OrderedDict: BUILT_IN.Map.decode,
+  bytes: BUILT_IN.Buffer.decode,
+  bytearray: BUILT_IN.Buffer.decode,
+  memoryview: BUILT_IN.Buffer.decode,
+  int: BigInt,
+  float: Number,
+};
+
+/** Refuses an integer of another language that a number would round. @param {string} text */
+function parse(text) {
+  for (const [token] of LONG_NUMBER.test(text) ? text.matchAll(TOKENS) : []) {
+    if (/^\d{16,}$/.test(token) && `${Number(token)}` !== token) throw new RangeError("a number cannot represent this integer");
+  }
+  return JSON.parse(text);
+}
+
+/** @param {any} value @param {(item: any) => unknown} convert */
+function mapItems(value, convert) {
+  return Array.isArray(value) ? value.map((it) => convert(it)) : Object.fromEntries(Object.entries(value).map(([key, it]) => [key, convert(it)]));
+}
+
+/** @param {any} value @param {(type: string) => ((stored: any) => unknown) | undefined} readerOf @returns {unknown} */
+function restore(value, readerOf) {
+  if (value === null || typeof value !== "object") return value;
+  if (!isMarker(value)) return mapItems(value, (it) => restore(it, readerOf));
+  const read = readerOf(value[MARK]);
+  if (!read) throw new TypeError("the value has a type that this codec cannot represent");
+  return read(restore(value.value, readerOf));
+}
+
+/**
+ * `typedJson` has also stored markers without the prefix. To the default codec, such a marker may as well be plain data, so it is a miss.
+ * @param {Record<string, Conversion>} classes @param {boolean} needsPrefix @returns {Codec}
+ */
+function codecFor(classes, needsPrefix) {
+  const conversions = new Map(Object.entries({ ...BUILT_IN, ...classes }));
+  const readers = new Map(Object.entries(FROM_PYTHON));
+  for (const [type, conversion] of conversions) readers.set(type, (it) => conversion.decode(it));
+  const names = Object.keys(classes);
+
+  /** @param {any} value @param {Set<string>} types @returns {unknown} */
+  function mark(value, types) {
+    const type = names.find((name) => value instanceof classes[name].type) ?? typeOf(value);
+    if (type === "scalar") return value;
+    const isPlain = type === "Array" || type === "Object";
+    if (isPlain && hasMoreThanItems(value)) throw new TypeError("cannot store symbols as keys, or an array with holes or properties: copy the items");
+    if (isPlain && !isMarker(value)) return mapItems(value, (it) => mark(it, types));
+    const conversion = conversions.get(type);
+    if (!conversion) {
+      const cure = `convert it to a built-in type such as a plain object, or give the cache codec: typedJson({ ${type}: { type, encode, decode } })`;
+      throw new TypeError(`cannot store a ${type} so that it comes back unchanged: ${cure}`);
+    }
+    types.add(type);
+    return { [MARK]: type, value: mark(conversion.encode(value), types) };
+  }
+
+  return {
+    encode(value) {
+      const types = new Set();
+      const text = JSON.stringify(mark(value, types));
+      return types.size ? TYPED + text : text;
+    },
+    decode(data) {
+      const text = data.toString();
+      if (text.startsWith(TYPED)) return restore(JSON.parse(text.slice(TYPED.length)), (type) => readers.get(type));
+      return text.includes(MARK) ? restore(parse(text), (type) => (needsPrefix ? undefined : readers.get(type))) : parse(text);
+    },
+  };
+}
+
+/** @param {Record<string, Conversion>} classes */
+const typedJson = (classes = {}) => codecFor(classes, false);
+
+module.exports = { defaultCodec: codecFor({}, true), typedJson };

@@ -129,7 +129,6 @@ class Waiter {
     const { seen, loads } = this.crowd;
     // Without leases, only the loads of this process count.
     if (seen.state !== "busy") return !loads.length || (now() < this.aloneAt() && loads.every((load) => now() >= this.#overdueAt(load)));
-    if (this.settings.maxWait === Infinity) return false;
     if (seen.lease) {
       this.#awaited ??= seen.lease.id;
       this.#isVoided ||= seen.lease.id !== this.#awaited;

@@ -3,16 +3,29 @@
 
 /**
  * @typedef {object} Debt
- * @property {() => Promise<void>} [lastTry] It runs if the event loop has become empty. Nothing can be sent after `process.exit()`.
+ * @property {() => Promise<void>} [lastTry] It runs if the event loop has become empty, or at a signal. Nothing can be sent after `process.exit()`.
  * @property {() => void} report
  */
 
+const SIGNALS = /** @type {const} */ (["SIGTERM", "SIGINT"]);
 /** @type {Map<object, Debt>} */
 const debts = new Map();
 let isListening = false;
 
+/** Without another listener, the signal would have ended the process at once. It does so after the last tries. @param {NodeJS.Signals} signal */
+async function onSignal(signal) {
+  // Some packages end the process only if theirs is the last listener, so this one steps aside.
+  for (const each of SIGNALS) process.off(each, onSignal);
+  const isHandled = process.listenerCount(signal) > 0;
+  await Promise.allSettled([...debts.values()].map(({ lastTry }) => lastTry?.()));
+  if (isHandled) return;
+  debts.forEach(({ report }) => report());
+  process.kill(process.pid, signal);
+}
+
 /** @param {object} debtor @param {Debt} debt */
 function atExit(debtor, debt) {
+  if (!debts.size) for (const signal of SIGNALS) process.prependListener(signal, onSignal);
   debts.set(debtor, debt);
   if (isListening) return;
   isListening = true;
@@ -27,6 +40,9 @@ function atExit(debtor, debt) {
 }
 
 /** @param {object} debtor */
-const cancelAtExit = (debtor) => void debts.delete(debtor);
+function cancelAtExit(debtor) {
+  debts.delete(debtor);
+  if (!debts.size) for (const signal of SIGNALS) process.off(signal, onSignal);
+}
 
 module.exports = { atExit, cancelAtExit };

@@ -18,7 +18,7 @@ export interface Conversion {
   decode(stored: any): unknown;
 }
 
-/** JSON that keeps Date, Set, Map, Buffer, bigint, NaN, undefined and the given classes, and refuses others. It also reads plain JSON. */
+/** The default codec, with further classes. It keeps Date, Set, Map, Buffer, URL, bigint, NaN, undefined and the given classes, and refuses others. */
 export function typedJson(classes?: Record<string, Conversion>): Codec;
 
 /** The counters of a cache, which the caching guide describes. */
@@ -26,15 +26,15 @@ export type Stats = Record<"hits" | "misses" | "loads" | "loadErrors" | "waits" 
 
 /** Times are seconds. */
 export interface Options {
-  /** JSON by default. */
+  /** By default, JSON with the types of `typedJson`. */
   codec?: Codec;
   /** Caches with the same scope share their tags. The default is the cache's name. */
   tagScope?: string;
-  /** After this time the waiters for another caller's load share one of their own, and after twice this time each loads: 2. */
+  /** After this time the waiters for another caller's load share one of their own, and after twice this time each loads: 2, or a third of a shorter `timeout`. */
   maxWait?: number;
-  /** The deadline of each call: 30, or three times `maxWait` if that is more. Setting it without `maxWait` makes waiters wait this long. */
+  /** The deadline of each call: 30, or three times `maxWait` if that is more. */
   timeout?: number;
-  /** A read goes to the loader if the server has not answered in this time: 2. */
+  /** A read goes to the loader if the server has not answered in this time: 2. An invalidation is queued after 2.5 times as long. */
   requestTimeout?: number;
   /** How long the lease of a process that has died remains: 10. */
   lease?: number;
@@ -44,6 +44,8 @@ export interface Options {
   maxFallbackLoads?: number;
   /** Refreshes a value in the background while its caller gets the old one: false. The loader must then not depend on its caller's request. */
   backgroundRefresh?: boolean;
+  /** Runs each loader in the background, which its argument starts, as within a request context of its own. */
+  aroundRefresh?: (refresh: () => Promise<void>) => unknown;
   /** The most refreshes in the background at a time. Beyond that, stale values are served without one: 100. */
   maxRefreshes?: number;
   /** After a failed refresh, how long this cache serves the old value before it tries again: 1. */
@@ -65,7 +67,7 @@ export interface Options {
 export interface Policy<V = any> {
   /** The seconds for which a value is fresh, or a function that chooses them for each value. If that returns 0, the value is not stored. */
   ttl: number | ((value: V) => number);
-  /** The further seconds for which it is served during a refresh, or if that fails. The default is half the TTL. */
+  /** The further seconds for which it is served during a refresh, or if that fails. The default is 0. */
   stale?: number;
   tags?: readonly string[];
   /** Ends this call, which rejects with the signal's reason. Other callers of the key are not affected. */
@@ -102,10 +104,11 @@ export class Cache {
   get<V = unknown>(key: Key): Promise<Cached<V> | undefined>;
   /** Caches a value that the database has committed, and voids the key's running loads. */
   set(key: Key, value: unknown, policy: Omit<Policy, "signal">): Promise<void>;
-  /** Caches a function under the key and policy that `describe` derives from its arguments. */
+  /** Caches a function under the key and policy that `describe` derives from its arguments. A call rejects if the key omits one whose position is not in `ignore`. */
   cached<A extends unknown[], V, This = unknown>(
     fn: (this: This, ...args: A) => V | PromiseLike<V>,
     describe: (this: This, ...args: A) => Policy<Cached<V>> & { key: Key },
+    options?: { ignore?: readonly (number | "this")[] },
   ): CachedFunction<A, V, This>;
   /** Returns this object's counters. */
   stats(): Stats;

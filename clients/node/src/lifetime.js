@@ -14,7 +14,7 @@ function timesOf({ ttl: rule, stale }, value) {
   const ttl = typeof rule === "function" ? rule(value ?? null) : rule;
   if (!Number.isFinite(ttl)) throw new RangeError("the function 'ttl' must return a finite number, or 0 for a value that is not stored");
   // A time that is computed from an expiry date may already be over.
-  return ttl > 0 ? { ttl, stale: stale ?? ttl / 2 } : undefined;
+  return ttl > 0 ? { ttl, stale: stale ?? 0 } : undefined;
 }
 
 module.exports = { checkLifetime, timesOf };

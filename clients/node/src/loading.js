@@ -17,6 +17,15 @@ let runningLoads = 0;
 /** The running loads on whose behalf this code runs. */
 const outerLoads = () => context.getStore()?.filter((load) => !load.isDone) ?? [];
 
+/** Every value passes here on its way to a caller, which may be building another. @param {Parts} parts @param {Item["entry"]} entry @param {Call} [call] */
+function handed(parts, entry, call) {
+  for (const load of outerLoads()) for (const tag of [...(entry.tags ?? []), ...parts.scoped([...(call?.tags ?? [])])]) load.inherited.add(tag);
+  return entry;
+}
+
+/** Whether a hit that another caller has read is of use. That caller may have given `stale`, or may have needed no tags. @param {Call} call @param {Item["entry"]} entry */
+const accepts = (call, entry) => entry.validAt > call.began && (!entry.isStale || Boolean(call.stale)) && (Boolean(entry.tags) || !outerLoads().length);
+
 /** Whether an error comes from the abort signal of one caller. @param {any} error */
 const isCancellation = (error) => [error, error?.cause].some((it) => /abort|cancel|^TimeoutError/i.test(`${it?.name} ${it?.code} ${it?.message}`));
 
@@ -27,9 +36,21 @@ function pairsOf(result) {
   throw new TypeError("a loader of several keys must return a Map from keys to values: convert an object with new Map(Object.entries(object))");
 }
 
+/** A hook that has not awaited the loader, or has swallowed its error, must not leave an empty value behind. @param {Parts["settings"]["aroundRefresh"]} hook @param {() => Promise<void>} run */
+async function around(hook, run) {
+  /** @type {Promise<void> | undefined} */
+  let running;
+  await hook(() => (running = run()));
+  if (!running) throw new TypeError("the hook 'aroundRefresh' must call its argument");
+  await running;
+}
+
 /** One call of a loader. */
 class Load {
   isDone = false;
+  /** The tags of the cached values that the loader has read, with their scopes. @type {Set<string>} */
+  inherited = new Set();
+  #isBackground = false;
   /** @type {Load[]} */
   #outer = outerLoads();
   #sharesError;
@@ -59,15 +80,21 @@ class Load {
     } catch (error) {
       // A load that outlives its caller may fail only because that caller's connections are closed.
       this.#sharesError = false;
-      if (this.call.isWarming || this.call.signal?.aborted || this.items.some(({ entry }) => entry.state !== "hit")) throw error;
+      if (this.call.isWarming || this.call.signal?.aborted || !this.items.every(({ entry }) => this.#outlastsFailure(entry))) throw error;
       this.parts.store.warn("A refresh failed, so the cached value is served", error);
       return this.items;
     }
   }
 
+  /** The TTL may have ended during an early refresh. @param {Item["entry"]} entry */
+  #outlastsFailure({ state, freshUntil = Infinity }) {
+    return state === "hit" && (Boolean(this.call.stale) || now() < freshUntil);
+  }
+
   /** Runs a refresh for which no caller waits. It is no part of an outer load, and is aborted after `maxLoadTime`. */
   inBackground() {
     this.#outer = [];
+    this.#isBackground = true;
     this.#sharesError = false;
     this.#abortion = setTimeout(() => this.#controller.abort(), Math.min(millis(this.parts.settings.maxLoadTime), TIMER_MAX)).unref();
     // The caller gets its value before the loader's first step, which may take long.
@@ -148,18 +175,23 @@ class Load {
     const keys = items.map(({ key }) => key);
     // Awaiting within the context extends it to query builders, which start their work in `then`.
     const load = async () => await call.loader(call.isBatch ? keys : keys[0], { addTags: (...more) => void tags.push(...more), signal: this.#controller.signal });
-    const result = await context.run([this, ...this.#outer], load);
+    /** @type {unknown} */
+    let result;
+    const run = async () => void (result = await context.run([this, ...this.#outer], load));
+    await (this.#isBackground ? around(parts.settings.aroundRefresh, run) : run());
     this.#hasLoaded = true;
     clearTimeout(this.#abortion);
     const byName = call.isBatch && new Map(pairsOf(result).map(([key, value]) => [parts.name(key), value]));
-    const scoped = parts.scoped(tags);
+    const own = parts.scoped(tags);
+    const scoped = store.tagsToStore(own, this.inherited, items.map(({ entry }) => entry));
+    const allTags = [...own, ...this.inherited];
     const isCacheable = store.acceptsTags(scoped);
     const stores = items.map(async ({ key, name, crowd, entry: old }) => {
       const { state, token, lease } = old;
       const value = byName ? byName.get(name) : result;
       const [data, times] = [store.encode(value), timesOf(call, value)];
       /** @type {Item["entry"]} */
-      const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data) };
+      const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data), tags: allTags };
       if (isCacheable && times) {
         // A miss has no token only on a server without leases.
         const written = (token || state === "miss") && (await store.write(name, entry, times, scoped));
@@ -176,4 +208,4 @@ class Load {
   }
 }
 
-module.exports = { Load, outerLoads };
+module.exports = { Load, accepts, handed, outerLoads };

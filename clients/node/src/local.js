@@ -8,8 +8,21 @@ const CHANGES_MAX = 10_000;
 const RETRY = 1;
 const TURN = 0.005;
 
+/** When this process has last invalidated each tag. A copy in any of its caches may have inherited one. Earlier ones count as all tags. */
+const tagChanges = { all: -Infinity, last: -Infinity, /** @type {Map<string, number>} */ each: new Map() };
+
+/** @param {string[]} tags */
+function noteInvalidated(tags) {
+  tagChanges.last = now();
+  for (const tag of tags) tagChanges.each.set(tag, tagChanges.last);
+  if (tagChanges.each.size > CHANGES_MAX) Object.assign(tagChanges, { all: tagChanges.last, each: new Map() });
+}
+
+/** @param {{validAt: number, tags: string[]}} copy */
+const hasChangedTag = ({ validAt, tags }) => validAt <= tagChanges.last && tags.some((tag) => validAt <= (tagChanges.each.get(tag) ?? tagChanges.all));
+
 class Local {
-  /** The least recently used comes first. @type {Map<string, {validAt: number, freshUntil: number, data: Buffer | null}>} */
+  /** The least recently used comes first. @type {Map<string, {validAt: number, freshUntil: number, data: Buffer | null, tags: string[]}>} */
   #entries = new Map();
   /** The recent changes of single keys. Earlier ones count as changes of all keys, at `#changedAt`. @type {Map<string, number>} */
   #changes = new Map();
@@ -61,19 +74,19 @@ class Local {
     this.#entries.delete(name);
     if (!entry || now() >= Math.min(entry.validAt + Math.min(this.ttl, ttl), entry.freshUntil) || !this.#isCurrent()) return undefined;
     // No notice comes for an invalidation that has failed.
-    if (entry.validAt <= this.store.backlog.grownAt) return undefined;
+    if (entry.validAt <= this.store.backlog.grownAt || hasChangedTag(entry)) return undefined;
     this.#entries.set(name, entry);
     return entry;
   }
 
   /** @param {string} name @param {import("./store.js").Entry} entry */
-  put(name, { validAt, data, isStale, freshUntil = Infinity }) {
+  put(name, { validAt, data, isStale, freshUntil = Infinity, tags = [] }) {
     // After a hit, the client is known to reach the server.
     if (!this.#listener && now() >= this.#retryAt) void (this.#listener = new Listener(this, this.driver)).run();
     // A reply that was on its way during an invalidation may hold the old value.
     if (validAt <= (this.#changes.get(name) ?? this.#changedAt) || isStale || !this.#isCurrent()) return;
     // Without a copy, the entry would keep the client's whole read buffer alive.
-    this.#entries.set(name, { validAt, freshUntil, data: data && Buffer.from(data) });
+    this.#entries.set(name, { validAt, freshUntil, tags, data: data && Buffer.from(data) });
     if (this.#entries.size > this.size) {
       const [oldest] = this.#entries.keys();
       this.#entries.delete(oldest);
@@ -93,4 +106,4 @@ class Local {
   }
 }
 
-module.exports = { Local };
+module.exports = { Local, noteInvalidated };

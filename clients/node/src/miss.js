@@ -2,8 +2,7 @@
 "use strict";
 const { Crowd, Waiter } = require("./crowd.js");
 const { CacheTimeout } = require("./errors.js");
-const { Load, outerLoads } = require("./loading.js");
-const { MAX_WAIT } = require("./settings.js");
+const { Load, accepts, handed, outerLoads } = require("./loading.js");
 const { empty, ownsLease } = require("./store.js");
 const { POLL, now, unlessAborted } = require("./waiting.js");
 
@@ -40,7 +39,7 @@ class Miss {
         this.call.signal?.throwIfAborted();
         const decided = now();
         const load = this.#chooseLoad(this.#collect());
-        if (load) for (const { name, entry } of await load.values()) this.#values.set(name, entry.value);
+        if (load) for (const { name, entry } of await load.values()) this.#values.set(name, handed(this.parts, entry, this.call).value);
         else if (this.#places.size) await this.#wait(decided);
       }
       return this.#values;
@@ -94,14 +93,15 @@ class Miss {
       const { name, crowd, reply } = place;
       place.reply = undefined;
       if (reply) crowd.observe(reply);
-      if (crowd.result.validAt <= began && crowd.failure && crowd.failure.validAt > began && !isBatch) {
+      const hasResult = accepts(this.call, crowd.result);
+      if (!hasResult && crowd.failure && crowd.failure.validAt > began && !isBatch) {
         if (reply) void this.parts.store.release(name, reply);
         throw crowd.failure.error;
       }
       if (reply && this.#mustLoad(reply)) {
         own.set(place, reply);
-      } else if (crowd.result.validAt > began) {
-        this.#values.set(name, this.parts.store.decode(crowd.result.data));
+      } else if (hasResult) {
+        this.#values.set(name, this.parts.store.decode(handed(this.parts, crowd.result, this.call).data));
         this.#leave(place);
       } else if (this.#outer.some((load) => load.parts === this.parts && load.names.has(name))) {
         // The outer load holds the lease, and would wait for itself.
@@ -135,13 +135,10 @@ class Miss {
 
   /** Returns when the decision may have changed. A batch polls for itself. @param {number} decided */
   async #wait(decided) {
-    const { call, parts: { settings, store } } = this;
+    const { call, parts: { store } } = this;
     const [{ crowd, waiter }] = this.#places;
     if (!this.#hasWaited) store.count("waits");
     this.#hasWaited = true;
-    if (settings.maxWait === Infinity && now() > call.began + MAX_WAIT) {
-      store.warnOnce("wait", `A call has waited ${MAX_WAIT} s for another caller's load. Set 'maxWait' beside 'timeout', so that it loads for itself.`);
-    }
     if (now() >= call.deadline) throw new CacheTimeout();
     let until = Infinity;
     if (call.isBatch || ((crowd.poller ??= this) === this && crowd.seen.state !== "down")) {
@@ -157,7 +154,7 @@ class Miss {
 
   async #poll() {
     const places = [...this.#places];
-    const replies = await this.parts.store.readAll(places.map(({ name }) => name), this.call.tags.length > 0, true);
+    const replies = await this.parts.store.readAll(places.map(({ name }) => name), this.call, true);
     const leased = places.flatMap(({ key, name }, at) => (ownsLease(replies[at]) ? [{ key, name, entry: replies[at] }] : []));
     const taken = new Map(this.parts.refreshes.takeOver(this.parts, this.call, leased).map(({ name, entry }) => [name, entry]));
     places.forEach((place, at) => (place.reply = taken.get(place.name) ?? replies[at]));

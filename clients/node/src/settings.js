@@ -1,6 +1,6 @@
 // The defaults and limits of the options.
 "use strict";
-const { json } = require("./codecs.js");
+const { defaultCodec } = require("./codecs.js");
 
 const MAX_WAIT = 2;
 
@@ -11,17 +11,17 @@ function settingsFor(name, options) {
   if (typeof name !== "string") throw new TypeError("a cache needs a name");
   /** @type {Settings} */
   const settings = {
-    codec: json,
+    codec: defaultCodec,
     tagScope: name,
-    // Programs that were written before `maxWait` existed chose their longest wait with `timeout`.
-    maxWait: options.timeout === undefined ? MAX_WAIT : Infinity,
-    // The default deadline must leave time for both waits and a load.
+    // The deadline must leave time for both waits and a load.
+    maxWait: Math.min(MAX_WAIT, (options.timeout ?? Infinity) / 3),
     timeout: Math.max(30, 3 * (options.maxWait ?? 0)),
     requestTimeout: 2,
     lease: 10,
     maxLoadTime: 300,
     maxFallbackLoads: Infinity,
     backgroundRefresh: false,
+    aroundRefresh: (refresh) => refresh(),
     maxRefreshes: 100,
     refreshPause: 1,
     jitter: 0.1,
@@ -35,7 +35,7 @@ function settingsFor(name, options) {
     if (!(option in settings)) throw new TypeError(`unknown option '${option}'`);
     if (value !== undefined) Object.assign(settings, { [option]: value });
   }
-  for (const option of /** @type {const} */ (["maxWait", "timeout", "requestTimeout", "lease", "maxLoadTime", "maxFallbackLoads", "maxRefreshes", "localSize"])) {
+  for (const option of /** @type {const} */ (["timeout", "maxWait", "requestTimeout", "lease", "maxLoadTime", "maxFallbackLoads", "maxRefreshes", "localSize"])) {
     if (!(settings[option] > 0)) throw new RangeError(`${option} must be above 0`);
   }
   if (!(settings.lease <= 3600 && settings.jitter >= 0 && settings.jitter <= 1 && settings.localTtl >= 0)) {
@@ -47,4 +47,4 @@ function settingsFor(name, options) {
   return settings;
 }
 
-module.exports = { MAX_WAIT, settingsFor };
+module.exports = { settingsFor };

@@ -1,14 +1,15 @@
 // The commands for Larder, the fallback for other servers, and the meaning of their errors.
 "use strict";
 const { Backlog } = require("./backlog.js");
-const { changedByJson, json } = require("./codecs.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
+const { outerLoads } = require("./loading.js");
 const { compress, decompress } = require("./lz4.js");
 const { Orphans, isRefusal } = require("./orphans.js");
 const { millis, now, within } = require("./waiting.js");
 
 /**
  * @typedef {import("./driver.js").Word} Word
+ * @typedef {{tags: readonly string[], stale?: number}} Reader
  * @typedef {"stored" | "refused" | "failed"} Outcome What has become of a loaded value. The server refuses it if its lease has ended.
  * @typedef {object} Entry What is known of a key.
  * @property {"hit" | "miss" | "busy" | "down" | "nested"} state
@@ -18,6 +19,7 @@ const { millis, now, within } = require("./waiting.js");
  * @property {any} value
  * @property {boolean} [isStale]
  * @property {number} [freshUntil] The end of the TTL, if the server has reported it.
+ * @property {string[]} [tags] With their scopes, if the read has asked for them.
  * @property {boolean} [isFull] The server has no memory for a lease. It still serves hits, so loads are not limited as in an outage.
  * @property {{id: string, began: number}} [lease] Another caller's lease. A token beside it may store, but must not release.
  */
@@ -31,9 +33,8 @@ const PROBE_INTERVAL = 5;
 const WARNING_INTERVAL = 10;
 const SERVER_LEASE = 10;
 const RESTS_MAX = 10_000;
-const DETAILS_PROBE_INTERVAL = 60;
-/** After a value of this size, a cache asks for compressed values, which another process may have stored. */
-const LARGE = 16 << 10;
+/** A token of this length has no position in the server's log of tags, so it cannot store any. */
+const UNTAGGED_TOKEN = 16;
 const UNKNOWN = /unknown command|unsupported command|command called from script/;
 // CACHE.SET has no option for this. Byte 3 of an entry tells the server and the Rust client that its value is an LZ4 block.
 const SET_COMPRESSED = `
@@ -46,6 +47,14 @@ const OTHER_FORMAT = /not a cache entry|larder-client|entry is damaged|tags are 
 const empty = (state, validAt = -Infinity, token = null) => ({ state, validAt, data: null, token, value: null });
 /** @param {Entry} entry */
 const ownsLease = (entry) => Boolean(entry.token && !entry.lease);
+
+/** What a stale entry is to a caller that has given no `stale`. @param {Entry} entry @param {boolean} hasShared @returns {Entry} */
+function withoutValue(entry, hasShared) {
+  const { validAt, token, lease } = entry;
+  // The server has neither given a lease nor described one, so it refuses writes.
+  if (hasShared && !token && !lease) return { ...empty("down"), isFull: true };
+  return { ...empty(ownsLease(entry) ? "miss" : "busy", validAt, token), lease };
+}
 
 /** @param {unknown} cause */
 function refuseShared(cause) {
@@ -72,9 +81,7 @@ class Store {
   #pausedUntil = 0;
   #plainUntil = 0;
   #quietUntil = 0;
-  #unsharedUntil = 0;
-  #undetailedUntil = 0;
-  #wantsDetails;
+  #untaggedUntil = 0;
   /** Until these times, a key whose refresh has failed is not refreshed again. The earliest comes first. @type {Map<string, number>} */
   #rests = new Map();
   #warned = new Set();
@@ -84,12 +91,10 @@ class Store {
   /** @param {import("./driver.js").Driver} driver @param {import("./settings.js").Settings} settings */
   constructor(driver, settings, backlog = new Backlog()) {
     this.backlog = backlog;
-    this.#wantsDetails = settings.compressAbove < Infinity || settings.localTtl > 0;
     this.#driver = driver;
     this.#settings = settings;
     this.#orphans = new Orphans((...words) => this.#send(...words), settings.lease);
     this.#lease = settings.lease === SERVER_LEASE ? [] : ["LEASE", `${millis(settings.lease)}`];
-    if (driver.needsAdvice()) settings.onWarning("The client has no 'socketTimeout', so it stays with a frozen primary after a failover. Set that option.");
   }
 
   /** @param {Word[]} words A command whose first argument is its key. */
@@ -159,14 +164,18 @@ class Store {
     return true;
   }
 
-  /** Sends CACHE.GET, with the option DETAILS if this cache has a use for it. @param {string} name @param {string[]} options */
-  #askEntry(name, options) {
-    const words = ["CACHE.GET", name, ...options];
-    if (!this.#wantsDetails || now() < this.#undetailedUntil) return this.#driver.send(words, name);
-    return this.#driver.send([...words, "DETAILS", "LZ4"], name).catch((error) => {
+  /**
+   * Sends CACHE.GET. The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process.
+   * @param {string} name @param {string[]} options
+   */
+  #askEntry(name, options, shares = false) {
+    const words = ["CACHE.GET", name, ...options, "DETAILS", "LZ4"];
+    const isNested = outerLoads().length > 0;
+    if (!(shares || isNested || this.#settings.localTtl || !this.backlog.isEmpty) || now() < this.#untaggedUntil) return this.#driver.send(words, name);
+    return this.#driver.send([...words, "WITHTAGS"], name).catch((error) => {
       if (!/syntax error/.test(`${error}`)) throw error;
-      // Larder 0.6 lacks the option.
-      this.#undetailedUntil = now() + DETAILS_PROBE_INTERVAL;
+      this.#untaggedUntil = now() + PROBE_INTERVAL;
+      if (isNested) this.warnOnce("inheritance", "The server is older than 0.8, so an outer value inherits only the tags that its parts' calls name.");
       return this.#driver.send(words, name);
     });
   }
@@ -197,11 +206,15 @@ class Store {
 
   /** @param {unknown} value */
   encode(value) {
-    if (value === null || value === undefined) return null;
-    const data = Buffer.from(this.#settings.codec.encode(value));
-    const type = this.#settings.codec === json && !this.#warned.has("json") && changedByJson(value);
-    if (type) this.warnOnce("json", `JSON changes a value of type ${type}, so callers do not get what the loader returned. Use the option codec: typedJson().`);
-    return data;
+    return value === null || value === undefined ? null : Buffer.from(this.#settings.codec.encode(value));
+  }
+
+  /**
+   * A server without tags cannot have stored the tagged parts, so those lie elsewhere and are out of reach.
+   * @param {string[]} own @param {Set<string>} inherited @param {Entry[]} entries
+   */
+  tagsToStore(own, inherited, entries) {
+    return entries.some(({ token }) => token && token.length > UNTAGGED_TOKEN) ? [...new Set([...own, ...inherited])] : own;
   }
 
   /** @param {string[]} tags */
@@ -217,8 +230,12 @@ class Store {
     return data && this.#settings.codec.decode(data);
   }
 
-  /** With `shares`, the entry also describes another caller's lease. @param {string} name @param {boolean} hasTags @returns {Promise<Entry>} */
-  async read(name, hasTags, shares = false) {
+  /**
+   * With `shares`, the entry also describes another caller's lease.
+   * @param {string} name @param {Reader} reader @returns {Promise<Entry>}
+   */
+  async read(name, { tags, stale }, shares = false) {
+    const hasTags = tags.length > 0;
     const sent = now();
     if (this.#bypasses(name) || this.#isPaused()) return empty("down");
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
@@ -226,26 +243,21 @@ class Store {
     try {
       // Taking a lease only to release it would turn each read of a resting key into two writes. A miss then counts as "busy".
       const options = !shares && this.isResting(name) ? ["LEASE", "0"] : [...this.#lease];
-      if (shares && sent >= this.#unsharedUntil) options.push("SHARE", "0");
-      request = this.#askEntry(name, options);
-      const [state, data, token, ageMs, id] = await within(request, this.#settings.requestTimeout);
+      if (shares) options.push("SHARE", "0");
+      request = this.#askEntry(name, options, shares);
+      const [, data, token, ageMs, id] = await within(request, this.#settings.requestTimeout);
       this.#failures = 0;
-      const entry = !data && `${state}` !== "absent" ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token);
+      const entry = !data ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token);
       if (!entry) return this.#discard(name);
-      if (state.length === "stale".length) entry.isStale = true;
       if (id) entry.lease = { id: `${id}`, began: now() - ageMs / 1000 };
-      return entry;
+      if (this.#isOutdated(entry)) return this.release(name, entry).then(() => empty("down"));
+      return entry.isStale && !stale ? withoutValue(entry, shares) : entry;
     } catch (error) {
       // A late or lost reply may have a lease that nobody will use.
       request?.then(
         ([, , token, , id]) => token && !id && this.#orphans.add(name, token),
         (cause) => isRefusal(cause) || this.#orphans.add(name, null, sent),
       ).catch(() => {});
-      if (/syntax error/.test(`${error}`)) {
-        // Larder 0.4 lacks SHARE.
-        this.#unsharedUntil = now() + PROBE_INTERVAL;
-        return empty("busy");
-      }
       if (!UNKNOWN.test(`${error}`)) return OTHER_FORMAT.test(`${error}`) ? this.#discard(name) : this.#failed(error);
     }
     this.#fallBack(hasTags);
@@ -261,12 +273,17 @@ class Store {
       const [state, data] = await within(this.#askEntry(name, ["LEASE", "0"]), this.#settings.requestTimeout);
       this.#failures = 0;
       const entry = `${state}` === "miss" ? undefined : this.#hit(sent, data, null);
-      return entry ? { ...entry, isStale: `${state}` === "stale" } : empty("miss", sent);
+      return entry && this.#isOutdated(entry) ? empty("down") : (entry ?? empty("miss", sent));
     } catch (error) {
       if (!UNKNOWN.test(`${error}`)) return OTHER_FORMAT.test(`${error}`) ? empty("miss", sent) : this.#failed(error);
     }
     this.#fallBack(hasTags);
     return this.#readPlain(name);
+  }
+
+  /** Whether the invalidation of one of its tags has failed. @param {Entry} entry */
+  #isOutdated({ tags }) {
+    return tags && !this.backlog.isEmpty && this.backlog.hasAnyTag(tags);
   }
 
   /** @param {boolean} hasTags */
@@ -277,9 +294,9 @@ class Store {
     this.#plainUntil = now() + PROBE_INTERVAL;
   }
 
-  /** If one read is refused, the leases of the others are released. @param {string[]} names @param {boolean} hasTags */
-  readAll(names, hasTags, shares = false) {
-    const reads = names.map((name) => this.read(name, hasTags, shares));
+  /** If one read is refused, the leases of the others are released. @param {string[]} names @param {Reader} reader */
+  readAll(names, reader, shares = false) {
+    const reads = names.map((name) => this.read(name, reader, shares));
     return Promise.all(reads).catch(async (error) => {
       await Promise.allSettled(reads.map(async (read, at) => this.release(names[at], await read)));
       throw error;
@@ -300,18 +317,16 @@ class Store {
   }
 
   /**
-   * @param {number} validAt @param {Buffer | null | [number, Buffer, Buffer | null]} reply The value's part, with or without DETAILS.
+   * @param {number} validAt @param {Buffer | null | [number, Buffer, Buffer | null, Buffer[]?]} reply The value's part of a reply, or a plain value.
    * @param {Buffer | null} token @returns {Entry | undefined}
    */
   #hit(validAt, reply, token) {
     try {
-      if (!Array.isArray(reply)) {
-        if (reply && reply.length > LARGE) this.#wantsDetails = true;
-        return { state: "hit", validAt, data: reply, token, value: this.decode(reply) };
-      }
-      const [freshMs, encoding, stored] = reply;
-      const data = stored && `${encoding}` === "lz4" ? decompress(stored) : stored;
-      return { state: "hit", validAt, data, token, value: this.decode(data), freshUntil: validAt + freshMs / 1000 };
+      if (!Array.isArray(reply)) return { state: "hit", validAt, data: reply, token, value: this.decode(reply), tags: [] };
+      const [freshMs, encoding, stored, names] = reply;
+      const tags = names ? names.map(String) : validAt < this.#untaggedUntil ? [] : undefined;
+      const data = stored && encoding.length === "lz4".length ? decompress(stored) : stored;
+      return { state: "hit", validAt, data, token, value: this.decode(data), freshUntil: validAt + freshMs / 1000, isStale: !freshMs, tags };
     } catch (error) {
       // The message may quote the value.
       this.warn("Replacing a value that cannot be decoded", error instanceof Error ? error.name : "Error");
@@ -335,6 +350,7 @@ class Store {
     if (cause instanceof CacheTimeout) {
       this.#failures++;
       this.#pausedUntil = now() + PAUSE;
+      if (!this.isOffline() && this.#driver.needsAdvice()) this.#settings.onWarning("The client has no 'socketTimeout', so it stays with a frozen primary after a failover. Set that option.");
     }
     this.warn("The cache is unavailable, so reads go to the loader", cause);
     return empty("down");
@@ -428,7 +444,12 @@ class Store {
 
   /** @param {Word[]} names */
   async delete(names) {
-    await Promise.all(names.map((name) => this.#driver.send(["DEL", name], name)));
+    await this.#soon(Promise.all(names.map((name) => this.#driver.send(["DEL", name], name))));
+  }
+
+  /** A read has the loader to turn to, whereas a deletion should outlast a failover. @param {Promise<unknown>} request */
+  #soon(request) {
+    return within(request, Math.min(2.5 * this.#settings.requestTimeout, this.#settings.timeout));
   }
 
   /** @param {string} scope @param {string[]} names */
@@ -450,6 +471,8 @@ class Store {
 
   /** @param {string} pattern @param {number} patience If it is not 0, it replaces the client's own timeout. */
   async deleteMatching(pattern, patience = 0) {
+    // A pass over all keys may take the whole `timeout`, which only a server that answers is given. A refusal is an answer.
+    await this.#soon(this.#driver.send(["EXISTS", pattern], pattern).catch(() => {}));
     if (await this.#invalidate(["MATCH", pattern], patience)) return;
     for (const primary of await this.#driver.primaries()) {
       let cursor = "0";

@@ -96,8 +96,10 @@ class MemoryClient {
     const [leaseMs = DEFAULT_LEASE_MS, shareMs] = [option("LEASE"), option("SHARE")];
     const record = this.#find(key) ?? { value: null, tags: [], freshUntil: 0, until: 0 };
     const [isFresh, isServable] = [this.#now < record.freshUntil, this.#now < record.until];
-    const value = isServable && record.value ? Buffer.from(record.value) : null;
-    const state = !isServable ? "miss" : !value ? "absent" : isFresh ? "hit" : "stale";
+    const data = isServable && record.value ? Buffer.from(record.value) : null;
+    const tags = words.includes("WITHTAGS") ? [record.tags.map((tag) => Buffer.from(tag, "latin1"))] : [];
+    const value = isServable && words.includes("DETAILS") ? [Math.max(0, Math.ceil(record.freshUntil - this.#now)), Buffer.from("plain"), data, ...tags] : data;
+    const state = !isServable ? "miss" : !data ? "absent" : isFresh ? "hit" : "stale";
     if (isFresh || !leaseMs) return [state, value, null];
     if (!record.lease) {
       const lease = { id: this.#next(), began: this.#now, until: this.#now + leaseMs };

@@ -2,7 +2,7 @@
 
 from ._api import AsyncCache, Cache, CachedFunction
 from ._codecs import Codec, TypedJson
-from ._loading import add_tags
 from ._options import CacheError, CacheTimeout, Options, TagsUnsupported
+from ._parts import add_tags
 
 __all__ = ["AsyncCache", "Cache", "CacheError", "CacheTimeout", "CachedFunction", "Codec", "Options", "TagsUnsupported", "TypedJson", "add_tags"]

@@ -1,21 +1,17 @@
 """The public classes. They differ only in how they run the engine."""
 
 import functools
-import inspect
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from datetime import date
-from enum import Enum
-from numbers import Number
-from string import Formatter
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, Unpack, cast
-from uuid import UUID
 
-from ._engine import Engine, Key, escaped
-from ._lifetime import Lifetime, Seconds, Ttl, seconds
+from ._engine import Engine, Key
+from ._globs import escaped
+from ._lifetime import Lifetime, Seconds, Ttl
 from ._loading import Call
 from ._options import Options, settings_for
 from ._runtime import Tasks, Threads, Work, finish
 from ._store import Store
+from ._templates import Template
 
 K = TypeVar("K", bound=Key)
 V = TypeVar("V")
@@ -43,47 +39,16 @@ class CachedFunction(Protocol[P, Result_co, Done_co]):
         """Invalidates the result for these arguments. Only those that the key names are needed."""
 
 
-def open_engine(runtime: Threads | Tasks, name: str, options: Options) -> Engine:
+def open_engine(runtime: type[Threads | Tasks], client: Client, name: str, options: Options) -> Engine:
     settings = settings_for(**{**options, "tag_scope": options.get("tag_scope") or name})
-    return Engine(Store(runtime, settings), name + ":", [escaped(name) + ":*"])
-
-
-class KeyFormatter(Formatter):
-    def format_field(self, value: Any, format_spec: str) -> str:
-        # The text of other objects may be an address or a title, which different objects share.
-        if not isinstance(value, str | Number | UUID | date | Enum | None):
-            raise TypeError(f"a key cannot contain a {type(value).__name__}: name one of its fields, as in {{user.id}}")
-        return format(value, format_spec)
-
-
-def formatter(function: Callable[..., Any], key: str, tags: Sequence[str]) -> Callable[..., list[str]]:
-    """Returns a function that fills the key and the tags with the arguments of a call."""
-    if isinstance(tags, str):
-        raise TypeError("tags must be a list of strings")
-    signature = inspect.signature(function)
-
-    def fill(*args: Any, **kwargs: Any) -> list[str]:
-        bound = signature.bind(*args, **kwargs)
-        bound.apply_defaults()
-        return [KeyFormatter().vformat(template, (), bound.arguments) for template in (key, *tags)]
-
-    return fill
-
-
-def key_for(function: Callable[..., Any], key: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
-    bound = inspect.signature(function).bind_partial(*args, **kwargs)
-    bound.apply_defaults()
-    try:
-        return KeyFormatter().vformat(key, (), bound.arguments)
-    except KeyError as error:
-        raise TypeError(f"the key {key!r} needs the argument {error}: pass it by name") from None
+    return Engine(Store(runtime(client, settings), settings), name + ":", [escaped(name) + ":*"])
 
 
 class Cache:
     """The keys that begin with `name:`. Create it once, and share it among threads. Times are seconds or `timedelta`."""
 
     def __init__(self, client: Client, name: str, **options: Unpack[Options]) -> None:
-        self._engine = open_engine(Threads(client), name, options)
+        self._engine = open_engine(Threads, client, name, options)
         self._timeout = self._engine.settings.timeout
 
     def get_or_load(
@@ -116,20 +81,23 @@ class Cache:
         finish(self._engine.put(key, value, Lifetime(ttl, stale), tags))
 
     def cached(
-        self, key: str, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (),
+        self, key: str, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), ignore: Sequence[str] = (),
     ) -> Callable[[Callable[P, V]], CachedFunction[P, V, None]]:
-        """Caches a function. The key and the tags are format strings that name its parameters. The result has a method `invalidate`."""
+        """Caches a function. The key and the tags are format strings. The key names each parameter that is not in `ignore`. The result has a method `invalidate`."""
 
         def decorate(function: Callable[P, V]) -> CachedFunction[P, V, None]:
-            fill = formatter(function, key, tags)
+            template = Template(function, key, tags, ignore)
+            template.claim(self._engine.runtime.client, self._engine.prefix)
 
             @functools.wraps(function)
             def wrapper(*args: P.args, **kwargs: P.kwargs) -> V:
-                name, *names = fill(*args, **kwargs)
+                if not (filled := template.fill(args, kwargs)):
+                    return function(*args, **kwargs)
+                name, *names = filled
                 return self.get_or_load(name, lambda _: function(*args, **kwargs), ttl=ttl, stale=stale, tags=names)
 
             # The result stays a plain function, which frameworks can inspect.
-            vars(wrapper)["invalidate"] = lambda *args, **kwargs: self.invalidate(key_for(function, key, args, kwargs))
+            vars(wrapper)["invalidate"] = lambda *args, **kwargs: self.invalidate(template.key_for(args, kwargs))
             return cast(CachedFunction[P, V, None], wrapper)
 
         return decorate
@@ -151,7 +119,7 @@ class Cache:
         finish(self._engine.invalidate_matching(pattern))
 
     def close(self) -> None:
-        """Ends the background work and its connections, but not the client. It raises `CacheError` if one of this cache's invalidations is still pending."""
+        """Ends the background work and its connections, but not the client. It sends the queued invalidations, and raises `CacheError` if one of its own remains."""
         finish(self._engine.close())
 
     def __enter__(self) -> Self:
@@ -164,12 +132,8 @@ class Cache:
 class AsyncCache:
     """A `Cache` for the tasks of one event loop."""
 
-    def __init__(
-        self, client: Client, name: str, *,
-        request_timeout: Seconds = 2, **options: Unpack[Options],
-    ) -> None:
-        patience = min(seconds(request_timeout, "request_timeout"), seconds(options.get("timeout", request_timeout), "timeout"))
-        self._engine = open_engine(Tasks(client, patience), name, options)
+    def __init__(self, client: Client, name: str, **options: Unpack[Options]) -> None:
+        self._engine = open_engine(Tasks, client, name, options)
         self._timeout = self._engine.settings.timeout
 
     async def get_or_load(
@@ -202,19 +166,22 @@ class AsyncCache:
         await self._engine.put(key, value, Lifetime(ttl, stale), tags)
 
     def cached(
-        self, key: str, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (),
+        self, key: str, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), ignore: Sequence[str] = (),
     ) -> Callable[[Callable[P, Awaitable[V]]], CachedFunction[P, Work[V], Work[None]]]:
-        """Caches a function. The key and the tags are format strings that name its parameters. The result has a method `invalidate`."""
+        """Caches a function. The key and the tags are format strings. The key names each parameter that is not in `ignore`. The result has a method `invalidate`."""
 
         def decorate(function: Callable[P, Awaitable[V]]) -> CachedFunction[P, Work[V], Work[None]]:
-            fill = formatter(function, key, tags)
+            template = Template(function, key, tags, ignore)
+            template.claim(self._engine.runtime.client, self._engine.prefix)
 
             @functools.wraps(function)
             async def wrapper(*args: P.args, **kwargs: P.kwargs) -> V:
-                name, *names = fill(*args, **kwargs)
+                if not (filled := template.fill(args, kwargs)):
+                    return await function(*args, **kwargs)
+                name, *names = filled
                 return await self.get_or_load(name, lambda _: function(*args, **kwargs), ttl=ttl, stale=stale, tags=names)
 
-            vars(wrapper)["invalidate"] = lambda *args, **kwargs: self.invalidate(key_for(function, key, args, kwargs))
+            vars(wrapper)["invalidate"] = lambda *args, **kwargs: self.invalidate(template.key_for(args, kwargs))
             return cast(CachedFunction[P, Work[V], Work[None]], wrapper)
 
         return decorate
@@ -236,7 +203,7 @@ class AsyncCache:
         await self._engine.invalidate_matching(pattern)
 
     async def close(self) -> None:
-        """Ends the background work and its connections, but not the client. It raises `CacheError` if one of this cache's invalidations is still pending."""
+        """Ends the background work and its connections, but not the client. It sends the queued invalidations, and raises `CacheError` if one of its own remains."""
         await self._engine.close()
 
     async def __aenter__(self) -> Self:

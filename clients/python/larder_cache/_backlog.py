@@ -10,28 +10,31 @@ import math
 import threading
 import time
 from collections import Counter, OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet
 
+from ._frameworks import after_uvicorn
+from ._globs import matching
 from ._options import TagsUnsupported
 from ._runtime import Deadline, Threads, log, now
+from ._writes import Since, Writes
 
 if TYPE_CHECKING:
     from ._engine import Engine
     from ._store import Store
 
 RETRY = 0.25
-# For this long, the end of the process or of its event loop waits for the backlog.
+# For this long, `close` and the end of the process or of its event loop wait for the backlog.
 LAST_TRY = 5
 PAGE = 256
 # The bound counts the length of each key or tag, and what Python needs beside it.
 BYTES_MAX = 16 << 20
 ITEM_BYTES = 220
 # Each pattern costs the server a pass over all of its keys.
-PATTERNS_MAX = 100
+PATTERNS_MAX = {"patterns": 100, "matches": 1000}
 SWEEP_TIMEOUT_MAX = 120
 # An application may create a cache for each request, and each may invalidate the same key.
 AUTHORS_MAX = 1000
@@ -41,12 +44,16 @@ LOST = "Failed invalidations are lost, so their entries stay until their TTLs en
 
 
 class Group(NamedTuple):
-    kind: Literal["keys", "tags", "patterns"]
+    kind: Literal["keys", "tags", "patterns", "matches"]
     # The scope of the tags, or the prefix of the cache that the patterns belong to.
     owner: str = ""
 
 
 KEYS = Group("keys")
+# The patterns of Django's back end. Each covers only the keys that it matches, because the others may be sessions.
+MATCHES = Group("matches")
+# The same for `clear`, which spares the keys that regions share.
+CLEARS = Group("matches", "clear")
 
 
 @dataclass(eq=False)
@@ -60,6 +67,7 @@ class Item(NamedTuple):
     """It is replaced if it fails again. It then outlasts a repetition that is running, because that request may be too early."""
 
     authors: tuple[Author, ...]
+    since: Since
 
 
 class Backlog:
@@ -72,17 +80,22 @@ class Backlog:
         # Is set once a pattern has outlasted the client's own timeout.
         self.sweep_timeout = 0.0
         self.is_stopped = False
+        # The last repetition has failed for lack of a right, which waiting does not fix.
+        self.is_refused = False
+        self.writes = Writes()
         self.reset()
 
     def reset(self) -> None:
         """A forked child keeps the items, because it must not serve those entries either."""
         self.lock = threading.Lock()
         self.attendant: object = None
+        self.writes.reset()
 
     def join(self, engine: "Engine") -> None:
         with self.lock:
             self.engines.add(engine)
             self.is_stopped = False
+        after_uvicorn(finish_at_shutdown)
 
     def leave(self, engine: "Engine") -> None:
         """The application closes its client after its last cache, and a repetition would open it again."""
@@ -104,7 +117,15 @@ class Backlog:
             log.error(LOST, ", ".join(f"{what} ({count})" for what, count in counts.items()))
 
     def has_key(self, name: str) -> bool:
-        return name in self.groups.get(KEYS, ())
+        items = [self.groups.get(KEYS, OrderedDict()).get(name)]
+        if MATCHES in self.groups or CLEARS in self.groups:
+            with self.lock:
+                items += [item for group in (MATCHES, CLEARS) for pattern, item in self.groups.get(group, {}).items() if matching(pattern, [name])]
+        return any(item and not self.writes.spares(name, item.since) for item in items)
+
+    def has_any_tag(self, tags: Sequence[str]) -> bool:
+        """An entry may have inherited tags of any scope."""
+        return any(tag.startswith(owner + ":") for kind, owner in list(self.groups) if kind == "tags" for tag in tags)
 
     def covers(self, name: str, scope: str | None) -> bool:
         """Only the server knows the tags of an entry, so a tag covers its whole scope, and a pattern its whole cache."""
@@ -112,27 +133,28 @@ class Backlog:
             owner == scope if kind == "tags" else kind == "patterns" and name.startswith(owner) for kind, owner in list(self.groups)
         )
 
-    def add(self, engine: "Engine", group: Group, items: Iterable[str]) -> None:
+    def add(self, engine: "Engine", group: Group, items: Iterable[str], since: Since) -> None:
+        after_uvicorn(finish_at_shutdown)
         with self.lock:
             self.grown_at = now()
-            fits = all(self.insert(engine.author, group, item) for item in items)
+            fits = all(self.insert(engine.author, group, item, since) for item in items)
             if not fits:
                 for other in [it for it in self.engines if it.scope == group.owner] if group.kind == "tags" else [engine]:
                     for pattern in other.everything:
-                        self.insert(engine.author, Group("patterns", other.prefix), pattern, is_forced=True)
+                        self.insert(engine.author, Group("patterns", other.prefix), pattern, since, is_forced=True)
         if not fits:
             engine.store.warn_once(OVERFLOW if engine.everything else DROPPED)
         self.attend(engine.store)
 
-    def insert(self, author: Author, group: Group, item: str, is_forced: bool = False) -> bool:
+    def insert(self, author: Author, group: Group, item: str, since: Since, is_forced: bool = False) -> bool:
         items = self.groups.get(group, OrderedDict())
         if item not in items:
-            is_full = self.size >= BYTES_MAX or group.kind == "patterns" and len(items) >= PATTERNS_MAX
+            is_full = self.size >= BYTES_MAX or len(items) >= PATTERNS_MAX.get(group.kind, math.inf)
             if is_full and not is_forced:
                 return False
             self.size += len(item) + ITEM_BYTES
-        authors = items[item].authors if item in items else ()
-        items[item] = Item(authors if author in authors else (*authors[-AUTHORS_MAX:], author))
+        authors, earlier = items.get(item, ((), since))
+        items[item] = Item(authors if author in authors else (*authors[-AUTHORS_MAX:], author), max(since, earlier, key=lambda it: it.time))
         self.groups[group] = items
         return True
 
@@ -168,18 +190,26 @@ class Backlog:
             if self.attendant is attendant:
                 self.attendant = None
 
+    async def last_try(self, store: "Store", is_pending: Callable[[], bool]) -> None:
+        deadline = now() + LAST_TRY
+        while is_pending():
+            await self.repeat(store)
+            if not is_pending() or self.is_refused or now() >= deadline:
+                return
+            await store.runtime.sleep(RETRY)
+
     async def repeat(self, store: "Store") -> None:
         """Sends each group until one of its pages fails altogether."""
         for group in list(self.groups):
             while page := self.page(group):
-                done = await self.send(store, group, list(page))
+                done = await self.send(store, group, {item: it.since for item, it in page.items()})
                 self.settle(group, page, set(done))
                 if not done:
                     break
 
     def page(self, group: Group) -> dict[str, Item]:
         with self.lock:
-            return dict(itertools.islice(self.groups.get(group, {}).items(), 1 if group.kind == "patterns" else PAGE))
+            return dict(itertools.islice(self.groups.get(group, {}).items(), 1 if group.kind in PATTERNS_MAX else PAGE))
 
     def settle(self, group: Group, page: dict[str, Item], done: set[str]) -> None:
         with self.lock:
@@ -194,25 +224,30 @@ class Backlog:
             if not items:
                 self.groups.pop(group, None)
 
-    async def send(self, store: "Store", group: Group, items: Sequence[str]) -> Sequence[str]:
-        """Returns the items that need no further repetition."""
+    async def send(self, store: "Store", group: Group, items: dict[str, Since]) -> list[str]:
+        """Repeats invalidations, and returns those that need no further repetition."""
         if group == KEYS:
-            replies = await store.send([("DEL", name) for name in items])
-            return [name for name, reply in zip(items, replies) if not isinstance(reply, Exception)]
+            spared = [name for name, since in items.items() if self.writes.spares(name, since)]
+            # The outcome of a running write decides whether its key is deleted.
+            names = [name for name in items if name not in spared and name not in self.writes.running]
+            replies = await store.send([("DEL", name) for name in names])
+            self.is_refused = any(isinstance(it, store.exceptions.NoPermissionError) for it in replies)
+            return spared + [name for name, reply in zip(names, replies) if not isinstance(reply, Exception)]
         try:
             if group.kind == "tags":
-                await store.delete_tagged(group.owner, items)
-            else:
-                await store.delete_matching(items[0], self.sweep_timeout)
+                await store.delete_tagged(group.owner, list(items))
+            for pattern, since in items.items() if group.kind != "tags" else ():
+                await store.delete_matching(pattern, self.sweep_timeout, self.writes.spared_by(pattern, since), keeps_shared=group == CLEARS)
                 self.sweep_timeout = 0
         except TagsUnsupported:
             pass  # No entry has tags.
         except store.errors as error:
-            if group.kind == "patterns":
+            self.is_refused = isinstance(error, store.exceptions.NoPermissionError)
+            if group.kind != "tags":
                 is_slow = isinstance(error, (TimeoutError, store.exceptions.TimeoutError))
                 self.sweep_timeout = min(max(2 * self.sweep_timeout, 4), SWEEP_TIMEOUT_MAX) if is_slow else 0
             return []
-        return items
+        return list(items)
 
 
 backlogs: WeakKeyDictionary[Any, Backlog] = WeakKeyDictionary()
@@ -222,9 +257,16 @@ def backlog_of(client: Any) -> Backlog:
     return backlogs.setdefault(client, Backlog())
 
 
+async def finish_at_shutdown() -> None:
+    """The event loop goes on meanwhile, so the tasks that repeat get their turns too."""
+    await asyncio.to_thread(finish_at_exit)
+    for backlog in list(backlogs.values()):
+        backlog.is_stopped = backlog.is_stopped or bool(backlog.groups)
+
+
 @atexit.register
 def finish_at_exit() -> None:
-    """Waits for the threads that repeat. A request on this thread could block for as long as the client's timeouts and retries allow."""
+    """Waits for the threads that repeat. A request on this thread could outlast the time that an exit may take."""
     deadline, pending = now() + LAST_TRY, [it for it in list(backlogs.values()) if it.groups and not it.is_stopped]
     for backlog in pending:
         stores = [it.store for it in backlog.engines if isinstance(it.runtime, Threads)]

@@ -1,20 +1,37 @@
-"""Conversions between values and bytes."""
+"""Conversions between values and bytes.
+
+A value that JSON keeps is plain JSON. In any other, `{"$larder": type, "value": ...}` stands for each part that JSON would change, and
+the text follows a prefix that is no JSON. A reader that does not know the format therefore has a miss. codecs.js has the same format.
+"""
 
 import dataclasses
 import json
 import math
 from base64 import b64decode, b64encode
+from collections import OrderedDict
 from collections.abc import Callable
-from datetime import date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property
+from ipaddress import (
+    IPv4Address,
+    IPv4Interface,
+    IPv4Network,
+    IPv6Address,
+    IPv6Interface,
+    IPv6Network,
+)
 from typing import Any, Protocol
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-SCALARS = (str, int, float, bool, type(None))
 MARK = "$larder"
+MARKER_KEYS = {MARK, "value"}
+TYPED = b"\0typed"
+# JavaScript rounds larger integers.
+INTEGER_MAX = 2**53 - 1
+EPOCH = datetime.fromtimestamp(0, UTC)
 OTHERS = "$attributes"
 CLASSES = "dataclasses, enums, named tuples, and pydantic's models, URLs and secrets"
 Conversion = tuple[Callable[[Any], Any], Callable[[Any], Any]]
@@ -27,49 +44,76 @@ class Codec(Protocol):
     def loads(self, data: bytes, /) -> Any: ...
 
 
-class Json:
-    def dumps(self, value: Any) -> bytes:
-        # Other languages cannot read NaN.
-        return json.dumps(value, separators=(",", ":"), allow_nan=False).encode()
-
-    def loads(self, data: bytes) -> Any:
-        return json.loads(data.decode())
-
-
-def changed_by_json(value: Any) -> str | None:
-    """Describes the first part of a value that JSON returns as another type."""
-    if type(value) is dict:
-        for key in value:
-            if type(key) is not str:
-                return f"a key of type {type(key).__name__}"
-        value = list(value.values())
-    if type(value) is list:
-        return next(filter(None, map(changed_by_json, value)), None)
-    return None if type(value) in SCALARS else f"a value of type {type(value).__name__}"
-
-
 def write_datetime(value: datetime) -> str:
     return value.isoformat() + (f" {value.tzinfo.key}" if isinstance(value.tzinfo, ZoneInfo) and value.tzinfo.key else "")
 
 
 def read_datetime(text: str) -> datetime:
     moment, _, zone = text.partition(" ")
-    return datetime.fromisoformat(moment).astimezone(ZoneInfo(zone)) if zone else datetime.fromisoformat(moment)
+    value = datetime.fromisoformat(moment)
+    if not zone:
+        return value
+    # Converting would move a time of day that the clocks skip.
+    readings = (value.replace(tzinfo=ZoneInfo(zone), fold=fold) for fold in (0, 1))
+    return next((it for it in readings if it.utcoffset() == value.utcoffset()), None) or value.astimezone(ZoneInfo(zone))
+
+
+def write_time(value: time) -> str:
+    if value.tzinfo and value.utcoffset() is None:
+        raise TypeError("cannot store a time whose zone has no fixed offset: use a datetime")
+    return value.isoformat()
+
+
+def lossless(kind: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Keys that differ in JavaScript, such as 1 and true, may be equal in Python."""
+
+    def read(items: list[Any]) -> Any:
+        if len(value := kind(items)) < len(items):
+            raise ValueError("some keys are equal in Python")
+        return value
+
+    return read
+
+
+def write_bytes(value: Any) -> str:
+    return b64encode(bytes(value)).decode()
+
+
+def write_pairs(value: dict[Any, Any]) -> list[list[Any]]:
+    return [list(pair) for pair in value.items()]
 
 
 BUILT_IN: dict[type, Conversion] = {
     datetime: (write_datetime, read_datetime),
     date: (date.isoformat, date.fromisoformat),
-    time: (time.isoformat, time.fromisoformat),
+    time: (write_time, time.fromisoformat),
     timedelta: (lambda it: [it.days, it.seconds, it.microseconds], lambda parts: timedelta(*parts)),
     Decimal: (str, Decimal),
     UUID: (str, UUID),
     float: (json.dumps, float),
-    bytes: (lambda it: b64encode(it).decode(), b64decode),
+    int: (str, int),
+    bytes: (write_bytes, b64decode),
+    bytearray: (write_bytes, lambda text: bytearray(b64decode(text))),
+    # psycopg2 returns binary columns in this form.
+    memoryview: (write_bytes, lambda text: memoryview(b64decode(text))),
     tuple: (list, tuple),
     set: (list, set),
     frozenset: (list, frozenset),
-    dict: (lambda it: [list(pair) for pair in it.items()], dict),
+    dict: (write_pairs, dict),
+    OrderedDict: (write_pairs, OrderedDict),
+    **{kind: (str, kind) for kind in (IPv4Address, IPv6Address, IPv4Network, IPv6Network, IPv4Interface, IPv6Interface)},
+}
+# The types of the Node library that Python can represent.
+FROM_NODE: dict[str, Callable[[Any], Any]] = {
+    "Date": lambda millis: EPOCH + timedelta(milliseconds=millis),
+    "Set": lossless(set),
+    "Map": lossless(dict),
+    "Object": dict,
+    "dictionary": dict,
+    "Buffer": b64decode,
+    "Uint8Array": bytes,
+    "bigint": int,
+    "number": float,
 }
 
 
@@ -116,35 +160,57 @@ def conversion_for(kind: Any) -> Conversion:
 
 
 class TypedJson:
-    """JSON that keeps dates, decimals, UUIDs, bytes, tuples, sets and keys of any of these types. It also reads plain JSON.
+    """The default codec, with further classes. It keeps dates, times, decimals, UUIDs, bytes, tuples, sets and keys of any of these types.
 
     The arguments are the further classes that values may contain, such as dataclasses. Reading creates no other classes.
     """
 
     def __init__(self, *classes: type) -> None:
         self._conversions = BUILT_IN | {kind: conversion_for(kind) for kind in classes}
-        self._readers = {kind.__name__: read for kind, (_, read) in self._conversions.items()}
-        if len(self._readers) < len(self._conversions):
+        readers = {kind.__name__: read for kind, (_, read) in self._conversions.items()}
+        if len(readers) < len(self._conversions):
             raise ValueError("the classes of a TypedJson need different names")
+        self._readers = FROM_NODE | readers
         self._decoder = json.JSONDecoder(object_hook=self._restore)
 
     def dumps(self, value: Any) -> bytes:
-        return Json().dumps(self._mark(value))
+        types: set[type] = set()
+        data = json.dumps(self._mark(value, types), separators=(",", ":")).encode()
+        return TYPED + data if types else data
 
     def loads(self, data: bytes) -> Any:
-        return self._decoder.decode(data.decode())
+        # This codec has also stored markers without the prefix.
+        return self._decoder.decode(data.removeprefix(TYPED).decode())
 
-    def _mark(self, value: Any) -> Any:
+    def _mark(self, value: Any, types: set[type]) -> Any:
         kind = type(value)
-        if kind in SCALARS and (kind is not float or math.isfinite(value)):
+        if kind is str or kind is bool or value is None or kind is int and abs(value) <= INTEGER_MAX or kind is float and math.isfinite(value):
             return value
         if kind is list:
-            return [self._mark(item) for item in value]
-        if kind is dict and all(type(key) is str and key != MARK for key in value):
-            return {key: self._mark(item) for key, item in value.items()}
+            return [self._mark(item, types) for item in value]
+        if kind is dict and all(type(key) is str for key in value) and value.keys() != MARKER_KEYS:
+            return {key: self._mark(item, types) for key, item in value.items()}
         if kind not in self._conversions:
-            raise TypeError(f"cannot store a {kind.__name__}: convert it, or pass its class to TypedJson, which takes {CLASSES}")
-        return {MARK: kind.__name__, "value": self._mark(self._conversions[kind][0](value))}
+            raise TypeError(
+                f"cannot store a {kind.__name__} so that it comes back unchanged: convert it to a built-in type such as dict or str. "
+                f"Or give the cache codec=TypedJson({kind.__name__}), which takes {CLASSES}, or codec=pickle"
+            )
+        types.add(kind)
+        return {MARK: kind.__name__, "value": self._mark(self._conversions[kind][0](value), types)}
 
     def _restore(self, fields: dict[str, Any]) -> Any:
-        return self._readers[fields[MARK]](fields["value"]) if MARK in fields else fields
+        return self._readers[fields[MARK]](fields["value"]) if MARK in fields and fields.keys() == MARKER_KEYS else fields
+
+
+class DefaultCodec(TypedJson):
+    def loads(self, data: bytes) -> Any:
+        if data.startswith(TYPED):
+            return super().loads(data)
+        text = data.decode()
+        return json.loads(text, object_hook=refuse_marker) if "$" in text and MARK in text else json.loads(text)
+
+
+def refuse_marker(fields: dict[str, Any]) -> dict[str, Any]:
+    if fields.keys() == MARKER_KEYS:
+        raise ValueError("a marker without the prefix may be a typed value or plain data")
+    return fields

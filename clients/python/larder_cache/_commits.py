@@ -1,4 +1,4 @@
-"""Runs invalidations when a transaction of Django commits, even if an earlier hook of that transaction raises."""
+"""Runs invalidations at the end of a transaction of Django or SQLAlchemy, even if another hook of that transaction raises."""
 
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -37,3 +37,40 @@ def on_commit(work: Callable[[], None], using: str | None) -> None:
     if not isinstance(connection.run_and_clear_commit_hooks, Runner):
         connection.run_and_clear_commit_hooks = Runner(connection)
     connection.on_commit(Hook(work))
+
+
+def run_all(pending: list[Callable[[], None]]) -> None:
+    while pending:
+        pending.pop()()
+
+
+def after_django(connection: Any, work: Callable[[], None]) -> None:
+    """The work also runs after a rollback, because a load within the transaction may have cached rows that are now gone."""
+    if not hasattr(connection, "_larder_pending"):
+        connection._larder_pending = []
+
+        def ending(end: Callable[[], None]) -> Callable[[], None]:
+            def run() -> None:
+                try:
+                    end()
+                finally:
+                    # Django refuses to end a transaction within `atomic`.
+                    if not connection.in_atomic_block:
+                        run_all(connection._larder_pending)
+
+            return run
+
+        connection.commit, connection.rollback = ending(connection.commit), ending(connection.rollback)
+    connection._larder_pending.append(work)
+
+
+def after_sqlalchemy(session: Any, work: Callable[[], None]) -> None:
+    if "larder_pending" not in session.info:
+        pending: list[Callable[[], None]] = session.info.setdefault("larder_pending", [])
+
+        def after_end(_: Any, transaction: Any) -> None:
+            if not transaction.parent:
+                run_all(pending)
+
+        import_module("sqlalchemy.event").listen(session, "after_transaction_end", after_end)
+    session.info["larder_pending"].append(work)

@@ -14,6 +14,16 @@ def is_in_memory(client: Any) -> bool:
     return getattr(client, "is_in_memory", False) is True
 
 
+def library_of(client: Any) -> str:
+    """valkey-py has its own copies of redis-py's classes."""
+    return "valkey" if any(kind.__module__.startswith("valkey.") for kind in type(client).__mro__) else "redis"
+
+
+def plain_options(options: dict[str, Any]) -> dict[str, Any]:
+    """Notifications of maintenance need RESP3, and their handlers would act on the application's pool."""
+    return {name: value for name, value in options.items() if "maint_notifications" not in name and not name.startswith("orig_")}
+
+
 def new_connection(client: Any, **changes: Any) -> Any:
     """Returns an unopened RESP2 connection with the client's address, login, TLS and timeouts. It belongs to no pool."""
     # A retry must not always go to the same dead node.
@@ -23,17 +33,8 @@ def new_connection(client: Any, **changes: Any) -> Any:
     elif hasattr(source, "valkey_connection"):
         source = client.get_valkey_connection(source)
     source = getattr(source, "connection_pool", source)
-    # Notifications of maintenance need RESP3, and their handlers would act on the application's pool.
-    options = {name: value for name, value in source.connection_kwargs.items() if "maint_notifications" not in name}
+    options = plain_options(source.connection_kwargs)
     return source.connection_class(**options | {"protocol": 2, "health_check_interval": 0, "decode_responses": False} | changes)
-
-
-def lacks_timeout(client: Any) -> bool:
-    """The default differs among the versions of redis-py, so only a connection knows the value."""
-    try:
-        return new_connection(client).socket_timeout is None
-    except Exception:  # noqa: BLE001 - a client of another kind gets no advice
-        return False
 
 
 async def settled(result: Any) -> Any:

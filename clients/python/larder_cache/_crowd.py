@@ -106,8 +106,6 @@ class Waiter:
         if seen.state != "busy":
             # There are no leases, so only the loads of this process count.
             return not loads or now() < self.alone_at() and all(now() >= self.overdue_at(load) for load in loads)
-        if self.settings.max_wait == math.inf:
-            return False
         if seen.lease:
             self.awaited = self.awaited or seen.lease
             self.is_voided |= seen.lease != self.awaited

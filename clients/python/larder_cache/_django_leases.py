@@ -1,28 +1,30 @@
-"""What Larder adds to a back end of Django: `get_or_set` with a lease, and the store for pages and fragments."""
+"""What Larder adds to a back end of Django: `get_or_set` with a lease, deletions that last, and the store for pages and fragments."""
 
 import math
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from functools import cached_property
-from typing import Any
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
-from ._backlog import KEYS
+from ._backlog import CLEARS, KEYS, MATCHES, Group
 from ._codecs import Codec
 from ._commits import on_commit
-from ._django_values import PlainValues, Rendered, is_value
-from ._engine import Engine, escaped
+from ._django_values import PlainValues, Rendered, is_value, own_patterns
+from ._engine import Engine
+from ._globs import escaped
 from ._loading import Call
 from ._options import CacheError, TagsUnsupported, settings_for
 from ._renders import Renders
 from ._runtime import Threads, finish, log
 from ._store import Store
 
-OPTIONS = {"max_wait", "timeout", "lease", "max_load_time", "max_fallback_loads", "refresh_pause", "on_event", "take_leases"}
+OPTIONS = {"max_wait", "timeout", "request_timeout", "lease", "max_load_time", "max_fallback_loads", "refresh_pause", "on_event", "take_leases"}
+# Before release 8, redis-py waits for ever by default.
+TIMEOUTS = {"socket_timeout": 5, "socket_connect_timeout": 5}
 # The lease of a page is not extended, because a response may be dropped without being rendered.
 RENDER_LEASE = 60
 DEFERRED = "A deletion after a commit failed, and is repeated in the background: %s: %s"
@@ -46,9 +48,13 @@ class Leases(BaseCache):
         self._identity = repr((type(self), server, params.get("OPTIONS"), self._larder, self.key_prefix))
         self.takes_leases = self._larder.pop("take_leases", True)
 
-    def _parts(self) -> tuple[Any, Codec, Any]:
-        """Returns a client of the primary, the codec of values, and the compressor if there is one."""
-        raise NotImplementedError
+    if TYPE_CHECKING:
+        # The back end that follows this class supplies these.
+        def _parts(self) -> tuple[Any, Codec, Any]:
+            """Returns a client of the primary, the codec of values, and the compressor if there is one."""
+
+        def _ignores_errors(self) -> bool:
+            """Whether IGNORE_EXCEPTIONS is set."""
 
     def _name(self, key: Any, version: int | None) -> str:
         return str(self.make_and_validate_key(key, version=version))
@@ -62,21 +68,19 @@ class Leases(BaseCache):
         literal = escaped(self.key_prefix if prefix is None else prefix)
         return str(self.key_func(pattern, literal, self.version if version is None else version))
 
-    def _own_keys(self) -> str | None:
-        return self._pattern("*", "*") if self.key_prefix else None
-
     @cached_property
     def _engines(self) -> Engines:
         return shared.get(self._identity) or shared.setdefault(self._identity, self._open())
 
     def _open(self) -> Engines:
         client, codec, compressor = self._parts()
-        settings, runtime = settings_for(codec=codec, **self._larder), Threads(client)
+        settings = settings_for(codec=codec, jitter=0, tag_scope=self.key_prefix, **self._larder)
+        runtime = Threads(client, settings)
         values = PlainValues(runtime, settings)
         if not self.takes_leases:
             values.plain_until = math.inf
         lease = settings.lease if "lease" in self._larder else RENDER_LEASE
-        pages = Store(runtime, replace(settings, codec=Rendered(compressor), jitter=0, lease=lease, tag_scope=self.key_prefix))
+        pages = Store(runtime, replace(settings, codec=Rendered(compressor), lease=lease))
         pages.counts = values.counts
         rendered = [self._pattern(it, None) for it in ("views.decorators.cache.cache_page.*", "template.cache.*")]
         # No pattern tells cached values from sessions, so those are never emptied.
@@ -99,10 +103,11 @@ class Leases(BaseCache):
 
         value = finish(self._engines.values.get(name, Call(load, ttl or math.inf, 0, (), store.settings.timeout)))
         if has_loaded and not store.failures and not store.is_outdated(name):
+            # The key now holds a value, even if it was once taken with `add`.
+            store.backlog.writes.release_locks([name])
             # Django's callers expect that a value which was set during the load wins.
-            with suppress(*store.errors):
-                data = store.runtime.client.get(name)
-                return store.decode(data) if is_value(data) else value
+            [data] = finish(store.send([("GET", name)]))
+            return store.decode(data) if isinstance(data, bytes) and is_value(data) else value
         return value
 
     async def aget_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
@@ -111,7 +116,7 @@ class Leases(BaseCache):
     def delete_on_commit(self, key: Any, version: int | None = None, using: str | None = None) -> None:
         """Deletes a key when the transaction of the database `using` commits, or at once outside a transaction.
 
-        Unlike `delete`, which also releases locks, a failure is logged and repeated in the background.
+        Unlike `delete`, it leaves the key until then, and logs a failure instead of raising it.
         """
         on_commit(lambda: self._invalidate(key, version), using)
 
@@ -131,15 +136,80 @@ class Leases(BaseCache):
         on_commit(invalidate, using)
 
     def _invalidate(self, key: Any, version: int | None) -> None:
-        engine, name, result = self._engines.values, self._name(key, version), None
         try:
-            result = self.delete(key, version)
-        except engine.store.errors as error:
+            self.delete(key, version)
+        except self._engines.values.store.errors as error:
             log.warning(DEFERRED, type(error).__name__, error)
+
+    def _deleting(self, group: Group, items: list[str], delete: Callable[[], Any]) -> Any:
+        """Runs a deletion, and has it repeated after a failure and at the end of a transaction. A lock is released only once."""
+        engine = self._engines.values
+        writes = engine.store.backlog.writes
+        locks = [it for it in items if it in writes.locks] if group == KEYS else writes.locks_under(items[0])
+        repeated, since, result = [it for it in items if group != KEYS or it not in locks], writes.since(), None
+        engine.repeat_after_transactions(group, repeated)
+        try:
+            result = delete()
+            return result
         finally:
             # With IGNORE_EXCEPTIONS, a failure returns None.
-            if result is None:
-                engine.store.backlog.add(engine, KEYS, [name])
+            if result is not None:
+                writes.release_locks(locks)
+            elif repeated:
+                engine.store.backlog.add(engine, group, repeated, since)
+
+    def _sweep(self, pattern: str, keeps_shared: bool = False) -> int | None:
+        store = self._engines.values.store
+        try:
+            return finish(store.delete_matching(pattern, keeps_shared=keeps_shared))
+        except store.errors as error:
+            if not self._ignores_errors():
+                raise
+            store.warn("A deletion failed, and IGNORE_EXCEPTIONS is set", error)
+            return None
+
+    def delete(self, key: Any, version: int | None = None, *args: Any, **options: Any) -> Any:
+        delete = partial(super().delete, key, version, *args, **options)
+        # With further arguments of django-redis, the key is another cache's, or the request is part of a pipeline.
+        return delete() if any([*args, *options.values()]) else self._deleting(KEYS, [self._name(key, version)], delete)
+
+    def delete_many(self, keys: Iterable[Any], version: int | None = None, *args: Any, **options: Any) -> Any:
+        keys = list(keys)
+        delete = partial(super().delete_many, keys, version, *args, **options)
+        return delete() if any([*args, *options.values()]) else self._deleting(KEYS, [self._name(it, version) for it in keys], delete)
+
+    def delete_pattern(self, pattern: str, version: int | None = None, prefix: str | None = None, client: Any = None, itersize: int | None = None) -> Any:
+        """Deletes the keys that match a glob pattern, and returns their number."""
+        if client is not None:
+            return self.client.delete_pattern(pattern, version=version, prefix=prefix, client=client, itersize=itersize)
+        whole = self._pattern(pattern, version, prefix)
+        return self._deleting(MATCHES, [whole], partial(self._sweep, whole))
+
+    def clear(self) -> Any:
+        """Deletes this back end's keys in all versions, apart from those that regions share."""
+        patterns = own_patterns(lambda key, version: str(self.key_func(key, self.key_prefix, version)), self.version)
+        counts = [self._deleting(CLEARS, [it], partial(self._sweep, it, keeps_shared=True)) for it in patterns]
+        return None if None in counts else True
+
+    def _writing(self, key: Any, version: int | None, write: Callable[[], Any], is_lock: bool) -> Any:
+        return self._engines.values.store.backlog.writes.record(self._name(key, version), write, is_lock)
+
+    def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any) -> Any:
+        return self._writing(key, version, partial(super().add, key, value, timeout, version, *args, **options), True)
+
+    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any) -> Any:
+        return self._writing(key, version, partial(super().set, key, value, timeout, version, *args, **options), bool(options.get("nx")))
+
+    def set_many(self, data: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any) -> Any:
+        if not self._engines.values.store.backlog.writes.deletions:
+            return super().set_many(data, timeout, version, *args, **options)
+        # Only `set` tells whether it has succeeded, which decides whether a repeated deletion spares the key.
+        return [key for key, value in data.items() if self.set(key, value, timeout, version, *args, **options) is None]
+
+    def lock(self, key: Any, version: int | None = None, *args: Any, **options: Any) -> Any:
+        """Returns redis-py's lock, which takes the further options."""
+        self._engines.values.store.backlog.writes.take_lock(self._name(key, version))
+        return super().lock(key, version, *args, **options)
 
     def _is_outdated(self, key: Any, version: int | None) -> bool:
         engines = shared.get(self._identity)

@@ -1,22 +1,26 @@
 """How Django's values lie on the server, for both of the back ends on which Larder's builds.
 
 Values stay plain strings in the back end's format, so counters and expiry work as usual. A key holds one of Larder's entries only
-while it is being loaded, and all other methods treat such a key as missing.
+while it is being loaded, or if its value has tags. All methods but `get_or_set` treat such a key as missing.
 """
 
 import math
+import os
 import pickle
-from collections.abc import Sequence
+import re
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
+from django.core.exceptions import ImproperlyConfigured
 from redis.exceptions import NoPermissionError, ResponseError
 
-from ._options import TagsUnsupported
+from ._globs import escaped
 from ._runtime import Command, now
-from ._store import ENTRY_MAGIC, Entry, Store, is_unknown, millis, says
+from ._store import DETAILS, ENTRY_MAGIC, Entry, Store, is_unknown, millis, says
 
+FOREVER = 10 * 365 * 86_400
 # The start of a page's stamp. Other back ends unpickle it as None, and ignore the bytes that follow.
 STAMP = pickle.dumps(None, 2) + b"larder"
 END_LEASE = r"if redis.pcall('GETRANGE', KEYS[1], 0, 1) == 'L\1' then redis.call('DEL', KEYS[1]) end "
@@ -46,7 +50,7 @@ class PlainValues(Store):
 
     async def take_lease(self, name: str, shares: bool) -> Entry:
         sent = now()
-        [reply] = await self.send([("CACHE.GET", name, *self.read_options(shares))])
+        [reply] = await self.ask_entries([("CACHE.GET", name, *self.read_options(shares), *DETAILS)], shares)
         if is_unknown(reply):
             self.fall_back()
             return Entry("miss", sent)
@@ -54,10 +58,10 @@ class PlainValues(Store):
             return Entry("busy")
         if isinstance(reply, Exception):
             return await self.recover(name, reply, False, sent)
-        state, _, token, *lease = reply
-        if state not in (b"miss", b"busy"):
+        state, value, token, *lease = reply
+        entry = Entry(state.decode(), sent, token=token) if state in (b"miss", b"busy") else self.hit(sent, value, token)
+        if not entry:
             return await self.discard(name)
-        entry = Entry(state.decode(), sent, token=token)
         return entry.with_lease(*lease) if lease else entry
 
     def encode(self, value: Any) -> bytes:
@@ -66,11 +70,25 @@ class PlainValues(Store):
 
     def write_command(self, name: str, entry: Entry, ttl: float, stale: float, tags: Sequence[str]) -> Command:
         if tags:
-            raise TagsUnsupported("get_or_set has no tags: use larder_cache.Cache")
+            return super().write_command(name, entry, min(ttl, FOREVER), stale, tags)
         expiry: Command = () if ttl == math.inf else ("PX", millis(ttl))
         if entry.token:
             return ("EVAL", SET_IF_LEASED, 1, name, entry.token, entry.data or b"", *expiry)
         return ("EVAL", RUN, 1, name, "SET", entry.data or b"", "NX", *expiry)
+
+    async def delete_on_server(self, pattern: str, socket_timeout: float, keeps_shared: bool) -> int | None:
+        try:
+            return await self.invalidate("MATCH", pattern, *["KEEPSHARED"] * keeps_shared, socket_timeout=socket_timeout)
+        except ResponseError as error:
+            lacks_option = keeps_shared and says(error, "takes either MATCH")  # Larder 0.7
+            if not lacks_option and not says(error, "MIXED") and not isinstance(error, NoPermissionError):
+                raise
+            if not is_region(self.runtime.client):
+                return await self.delete_on_server(pattern, socket_timeout, False) if lacks_option else None
+            if not keeps_shared:
+                raise
+            # Nothing else reaches the other regions and spares the shared keys.
+            return int(self.runtime.client.flushdb())
 
 
 class Rendered:
@@ -85,7 +103,7 @@ class Rendered:
 
     def loads(self, data: bytes) -> Any:
         if self.compressor:
-            # Short values are not compressed, nor are those of version 0.5.
+            # Short values are not compressed.
             with suppress(import_module("django_redis.exceptions").CompressorError):
                 data = self.compressor.decompress(data)
         return pickle.loads(data)
@@ -95,16 +113,6 @@ def is_value(data: bytes | None) -> bool:
     return data is not None and not data.startswith((ENTRY_MAGIC, STAMP))
 
 
-def delete_matching(client: Any, pattern: str, count: int) -> int:
-    try:
-        return int(client.execute_command("CACHE.INVALIDATE", "MATCH", pattern))
-    except ResponseError as error:
-        is_refused = says(error, "MIXED") or isinstance(error, NoPermissionError)
-        if not is_unknown(error) and (not is_refused or is_region(client)):
-            raise
-    return sum(client.delete(key) for key in client.scan_iter(match=pattern, count=count))
-
-
 def is_region(client: Any) -> bool:
     """In a region, SCAN misses the keys that only other regions hold."""
     with suppress(ResponseError):
@@ -112,12 +120,15 @@ def is_region(client: Any) -> bool:
     return False
 
 
-def clear(client: Any, own_keys: str | None) -> bool:
-    try:
-        return bool(client.flushdb())
-    except NoPermissionError:
-        # A user that is confined to a prefix may not flush the database.
-        if not own_keys:
-            raise
-    delete_matching(client, own_keys, 1000)
-    return True
+def own_patterns(make_key: Callable[[str, Any], str], version: Any) -> list[str]:
+    """Returns patterns for all keys of a back end. A KEY_FUNCTION shows its form in the keys that it makes of samples."""
+    key, number, patterns = "lardersample", 987_654_321, []
+    for each in [number] if re.match("[0-9]", str(version)) else [number, version]:
+        samples = [make_key(f"{it}{key}{it}", each) for it in range(16)]
+        start, end = os.path.commonprefix(samples), samples[0].partition(f"{key}0")[2]
+        # The end may be a hash of the key.
+        pattern = escaped(start) + "*" + (escaped(end) if all(it.endswith(end) for it in samples) else "")
+        patterns.append(pattern.replace(str(number), "[0-9]*"))
+    if any(it.startswith("*") for it in patterns):
+        raise ImproperlyConfigured("clear() cannot tell this cache's keys from others: let the KEY_FUNCTION begin each with a fixed prefix")
+    return patterns

@@ -4,10 +4,10 @@ A caller may join a request that began before an invalidation, even one by anoth
 only if `Entry.valid_at` is later than the start of its own call. Otherwise it shares the next request, which is new enough.
 """
 
+import functools
 import itertools
 import math
 import os
-import re
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -18,23 +18,23 @@ from weakref import WeakSet
 from ._backlog import KEYS, Author, Group, backlogs
 from ._connections import is_in_memory
 from ._crowd import Crowd
+from ._frameworks import open_transactions
+from ._globs import escaped
 from ._lifetime import Lifetime
-from ._loading import TOO_LATE, Call, checked_tags, outer_loads
-from ._local import Local
+from ._loading import TOO_LATE, Call, checked_tags
+from ._local import Local, tag_changes
 from ._miss import Miss
 from ._options import CacheError, CacheTimeout
+from ._parts import bequeath, builders
 from ._refreshes import Refreshes
-from ._runtime import Work, now
+from ._runtime import Threads, Work, finish, log, now
 from ._store import Entry, Outcome, Store, refuse_shared, scoped_tags
+from ._writes import Since
 
 REFRESH_CHECKS_MAX = 1000
 UNWARMED = "the cache cannot be warmed: it is unavailable or full, or a failed invalidation is still being repeated"
+DEFERRED = "An invalidation at the end of a transaction failed, and is repeated in the background"
 Key = str | int | UUID
-
-
-def escaped(text: str) -> str:
-    """Returns a glob pattern that matches only this text."""
-    return re.sub(r"[*?\[\]\\]", r"\\\g<0>", text)
 
 
 @dataclass(slots=True)
@@ -87,9 +87,15 @@ class Engine:
         if not crowd.waiters and not crowd.loads and self.crowds.get(name) is crowd:
             del self.crowds[name]
 
+    def handed(self, entry: Entry, call: Call | None) -> Entry:
+        """Every value passes here on its way to a caller, which may be building another."""
+        if builders():
+            bequeath([*(entry.tags or ()), *self.scoped(call.tags if call else ())])
+        return entry
+
     async def kept(self, local: Local, name: str, ttl: float) -> Entry | None:
         # A notice may still be on its way, and a loader would store what it builds from the old copy for a whole TTL.
-        if outer_loads():
+        if builders():
             return None
         await local.prepare()
         return local.get(name, ttl)
@@ -108,7 +114,7 @@ class Engine:
         if self.local:
             self.local.put(name, entry)
         self.store.count("hits")
-        return entry.value
+        return self.handed(entry, None).value
 
     async def put(self, key: Key, value: Any, lifetime: Lifetime, tags: Sequence[str]) -> None:
         self.check_open()
@@ -135,12 +141,12 @@ class Engine:
             if flight.entry and flight.entry.state != "hit":
                 entry = Entry("busy") if flight.entry.token else flight.entry
                 return (await Miss(self, call, {name: key}).values({name: entry}))[name]
-            if flight.entry and flight.entry.valid_at > call.began:
+            if flight.entry and call.accepts(flight.entry):
                 self.store.count("hits")
-                return self.store.decode(flight.entry.data)
+                return self.store.decode(self.handed(flight.entry, call).data)
 
         try:
-            entry = flight.entry = (await self.store.read((name,), bool(call.tags)))[0]
+            entry = flight.entry = (await self.store.read((name,), bool(call.tags), False, call.lifetime.stale > 0))[0]
         finally:
             self.detach(name, flight)
             if flight.event:
@@ -154,7 +160,7 @@ class Engine:
         if self.local:
             self.local.put(name, entry)
         self.store.count("hits")
-        return entry.value
+        return self.handed(entry, call).value
 
     async def get_many(self, keys: Iterable[Any], call: Call) -> dict[Any, Any]:
         if isinstance(keys, str):
@@ -167,7 +173,7 @@ class Engine:
         if self.local and not call.is_warming:
             values = {name: self.store.decode(kept.data) for name in by_name if (kept := await self.kept(self.local, name, call.lifetime.ttl))}
         missing = [name for name in by_name if name not in values]
-        entries = dict(zip(missing, await self.store.read(missing, bool(call.tags)))) if missing else {}
+        entries = dict(zip(missing, await self.store.read(missing, bool(call.tags), False, call.lifetime.stale > 0))) if missing else {}
         if call.is_warming and any(entry.state == "down" for entry in entries.values()):
             await self.store.release(entries)
             raise CacheError(UNWARMED)
@@ -175,7 +181,7 @@ class Engine:
             if entry.state != "hit" or entry.token:
                 unserved[name] = entry
                 continue
-            values[name] = entry.value
+            values[name] = self.handed(entry, call).value
             if self.local:
                 self.local.put(name, entry)
         for _ in values:
@@ -213,7 +219,7 @@ class Engine:
         """Gets tokens for the stale entries whose refresh is overdue, so that a hung one does not keep them stale."""
         max_wait = self.settings.max_wait
         stale = [name for name, entry in entries.items() if entry.is_stale]
-        if not stale or max_wait == math.inf or any(entry.token for entry in entries.values()):
+        if not stale or any(entry.token for entry in entries.values()):
             return entries
         due = [name for name in stale if not self.store.is_resting(name) and self.claim_refresh_check(name)]
         for name, entry in zip(due, await self.store.read(due, bool(call.tags), shares=True)):
@@ -239,17 +245,20 @@ class Engine:
     async def invalidate(self, keys: Sequence[Key]) -> None:
         self.check_open()
         names = [self.name(key) for key in keys]
+        self.repeat_after_transactions(KEYS, names)
         await self.invalidating(self.store.delete(names), KEYS, names)
 
     async def invalidate_tags(self, tags: Sequence[str]) -> None:
         self.check_open()
         # A tag that is too long must not reach the backlog.
         self.scoped(tags)
+        self.repeat_after_transactions(Group("tags", self.scope), tags)
         await self.invalidating(self.store.delete_tagged(self.scope, tags), Group("tags", self.scope), tags)
 
     async def invalidate_matching(self, pattern: str) -> None:
         self.check_open()
         whole = escaped(self.prefix) + pattern
+        self.repeat_after_transactions(Group("patterns", self.prefix), [whole])
         await self.invalidating(self.store.delete_matching(whole), Group("patterns", self.prefix), [whole])
 
     async def close(self) -> None:
@@ -263,40 +272,64 @@ class Engine:
             deadline = now() + self.settings.timeout
             for ended in self.invalidations.copy():
                 await self.runtime.wait(ended, deadline)
-            if len(backlog.engines) == 1 or backlog.has_items_of(self):
-                await backlog.repeat(self.store)
+            await backlog.last_try(self.store, lambda: bool(backlog.groups) if len(backlog.engines) == 1 else backlog.has_items_of(self))
         finally:
             backlog.leave(self)
         if backlog.is_stopped:
             backlog.report_loss()
+            self.runtime.disconnect()
         if self.invalidations or backlog.has_items_of(self):
             fate = "their entries stay until their TTLs end" if backlog.is_stopped else "they are repeated only while another cache of its client is open"
             raise CacheError(f"the cache is closed, but some of its invalidations have not succeeded: {fate}")
 
-    async def invalidating(self, work: Work[None], group: Group, items: Sequence[str]) -> None:
-        names, ended = items if group == KEYS else None, self.runtime.event()
+    def repeat_after_transactions(self, group: Group, items: Sequence[str]) -> None:
+        """Until a transaction commits, other callers still load the old rows. The frameworks have transactions only on threads."""
+        if items and isinstance(self.runtime, Threads):
+            for after in open_transactions():
+                after(functools.partial(self.repeat, group, items, self.store.backlog.writes.since()))
+
+    def repeat(self, group: Group, items: Sequence[str], since: Since) -> None:
+        """Never raises, because the transaction has ended."""
+        backlog = self.store.backlog
+        # Each further try would hold the request for as long as the first.
+        is_down = self.store.failures and now() < self.store.paused_until
+        done = set() if is_down else set(finish(backlog.send(self.store, group, dict.fromkeys(items, since))))
+        if failed := [it for it in items if it not in done]:
+            backlog.add(self, group, failed, since)
+            log.warning(DEFERRED)
+        self.forget(group, items)
+
+    def forget(self, group: Group, items: Sequence[str]) -> None:
+        """Drops what this process knows of invalidated entries."""
+        names = items if group == KEYS else None
+        with self.lock:
+            for name in list(self.flights) if names is None else names:
+                self.flights.pop(name, None)
+            for name in names or ():
+                self.crowds.pop(name, None)
+        if group.kind == "tags":
+            tag_changes.note(self.scoped(items))
+        if self.local:
+            self.local.forget(names)
+
+    async def invalidating(self, work: Work[object], group: Group, items: Sequence[str]) -> None:
+        ended, since = self.runtime.event(), self.store.backlog.writes.since()
         self.invalidations.add(ended)
         try:
             await work
         except self.store.errors as error:
             refuse_shared(error)
-            self.store.backlog.add(self, group, items)
+            self.store.backlog.add(self, group, items, since)
             raise CacheError(f"the invalidation failed, and is repeated in the background: {type(error).__name__}: {error}") from error
         except BaseException as error:
             # The caller was cancelled or interrupted. Other errors are those of a value or an argument, which repeating cannot fix.
             if not isinstance(error, Exception | GeneratorExit):
-                self.store.backlog.add(self, group, items)
+                self.store.backlog.add(self, group, items, since)
             raise
         finally:
             self.invalidations.discard(ended)
             ended.set()
-            with self.lock:
-                for name in list(self.flights) if names is None else names:
-                    self.flights.pop(name, None)
-                for name in names or ():
-                    self.crowds.pop(name, None)
-            if self.local:
-                self.local.forget(names)
+            self.forget(group, items)
 
 
 engines: WeakSet[Engine] = WeakSet()

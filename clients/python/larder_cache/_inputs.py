@@ -1,15 +1,37 @@
-"""Records which cookies a view reads, so that its page varies on those and on no others.
+"""Records which cookies and headers a view reads, so that its page varies on those, on its user, and on nothing else.
 
-An input is named like a key of `request.META`, or `cookie:NAME`, or `session`.
+An input is named like a key of `request.META`, or `cookie:NAME`, or `session`, or `user`.
 """
 
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any
 
 from django.conf import settings
 from django.http.request import HttpHeaders
+from django.utils.functional import SimpleLazyObject
 
 ALL_COOKIES = "HTTP_COOKIE"
+AUTHORIZATION = "HTTP_AUTHORIZATION"
+USER = "user"
+NOBODY = ("nobody",)
+
+
+def is_credential(name: object) -> bool:
+    """Whether a key of `request.META` may tell visitors apart. The host is part of a page's key."""
+    return isinstance(name, str) and name != "HTTP_HOST" and name.startswith(("HTTP_", "REMOTE_USER", "SSL_CLIENT_"))
+
+
+def identity(user: Any, token: Any) -> tuple[str, ...] | None:
+    """Returns None for a visitor that has logged in, but cannot be told from others."""
+    # Django's own user comes from the session, so a page that depends on it varies on that. Loading it would cost each hit a query.
+    if type(user) is SimpleLazyObject and user._setupfunc.__module__ == "django.contrib.auth.middleware":
+        user = None
+    if user is None or not getattr(user, "is_authenticated", user):
+        return NOBODY if token is None else None
+    names = (getattr(user, it, None) for it in ("pk", "id", "username"))
+    name = user if isinstance(user, str | int) else next((it for it in names if it is not None), None)
+    return None if name is None else (user.__class__.__name__, str(name))
 
 
 class Watched(dict[str, Any]):
@@ -44,9 +66,9 @@ class WatchedHeaders(HttpHeaders):
         self._store, self.sets = headers._store, [*getattr(headers, "sets", ()), read]
 
     def __getitem__(self, name: str) -> Any:
-        if name.lower() == "cookie":
+        if is_credential(key := self.to_wsgi_name(name)):
             for read in self.sets:
-                read.add(ALL_COOKIES)
+                read.add(key)
         return super().__getitem__(name)
 
 
@@ -60,9 +82,22 @@ class Inputs:
         self.meta, self.cookies = dict(dict.items(request.META)), dict(dict.items(request.COOKIES))
         # The key also covers a middleware that takes it from another cookie or from a header.
         self.session = getattr(getattr(request, "session", None), "session_key", None), self.cookies.get(settings.SESSION_COOKIE_NAME)
+        self.login = getattr(request, "user", None), getattr(request, "auth", None)
+
+    @cached_property
+    def user(self) -> tuple[str, ...] | None:
+        return identity(*self.login)
+
+    def has_hidden_login(self) -> bool:
+        """Whether the view has logged a user in by something that the next look-up will not compare."""
+        user = identity(getattr(self.request, "user", None), getattr(self.request, "auth", None))
+        by_session = "session" in self.used() and getattr(self.request, "_cached_user", None) == getattr(self.request, "user", None)
+        return user not in (self.user, NOBODY) and not by_session and not (AUTHORIZATION in self.read and self.value(AUTHORIZATION))
 
     def value(self, name: str) -> Any:
-        """The new kinds of input are never None, which version 0.5 would take for an absent header and so for a match."""
+        """The inputs that are no headers are never None, which an earlier release would take for an absent header and so for a match."""
+        if name == USER:
+            return self.user
         if name.startswith("cookie:"):
             return [self.cookies.get(name.removeprefix("cookie:"))]
         return self.session if name == "session" else self.meta.get(name)
@@ -71,8 +106,8 @@ class Inputs:
         request, read = self.request, self.read
         request.headers = WatchedHeaders(request.headers, read)
         request.COOKIES = Watched(request.COOKIES, lambda name: read.add(ALL_COOKIES if name is None else f"cookie:{name}"))
-        request.META = Watched(request.META, lambda name: read.add(ALL_COOKIES) if name in (None, ALL_COOKIES) else None)
+        request.META = Watched(request.META, lambda name: read.add(name or ALL_COOKIES) if name is None or is_credential(name) else None)
 
     def used(self) -> list[str]:
         session = ["session"] if getattr(getattr(self.request, "session", None), "accessed", False) else []
-        return [*session, *([ALL_COOKIES] if ALL_COOKIES in self.read else sorted(self.read))]
+        return [*session, *sorted(it for it in self.read if ALL_COOKIES not in self.read or not it.startswith("cookie:"))]

@@ -31,8 +31,8 @@ class Lifetime:
     def __init__(self, ttl: Ttl, stale: Seconds | None) -> None:
         self.choose = ttl if callable(ttl) else None
         self.ttl = math.inf if self.choose else seconds(ttl, "ttl")
-        self.stale = None if stale is None else seconds(stale, "stale")
-        if not (self.ttl > 0 and (self.stale or 0) >= 0):
+        self.stale = 0 if stale is None else seconds(stale, "stale")
+        if not (self.ttl > 0 and self.stale >= 0):
             raise ValueError("ttl must be above 0, and stale at least 0")
 
     def of(self, value: Any) -> Times | None:
@@ -43,4 +43,4 @@ class Lifetime:
             if not ttl < math.inf:
                 raise ValueError("the function 'ttl' must return a finite time, or 0 for a value that is not stored")
         # A time that is computed from an expiry date may already be over.
-        return Times(ttl, ttl / 2 if self.stale is None else self.stale) if ttl > 0 else None
+        return Times(ttl, self.stale) if ttl > 0 else None

@@ -1,14 +1,17 @@
 """Runs a loader, stores its values, and gives its result to the waiters."""
 
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from contextvars import ContextVar
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from ._crowd import Crowd, Running
+from ._frameworks import as_request
 from ._lifetime import Lifetime, Seconds, Ttl
 from ._options import CacheTimeout
-from ._runtime import now
+from ._parts import Parts, builders
+from ._runtime import Tasks, now
 from ._store import Entry, Outcome
 
 if TYPE_CHECKING:
@@ -16,14 +19,6 @@ if TYPE_CHECKING:
 
 TOO_LATE = "no value arrived in time: check the loader, or raise the option 'timeout'"
 current: ContextVar["Load | None"] = ContextVar("larder_cache.load", default=None)
-
-
-def add_tags(*tags: str) -> None:
-    """Adds tags to what the running loader returns."""
-    load = current.get()
-    if load is None:
-        raise RuntimeError("add_tags must be called by a loader, in its own thread or task")
-    load.tags.extend(tags)
 
 
 def outer_loads() -> list["Load"]:
@@ -48,6 +43,10 @@ class Call:
         self.began = now()
         self.deadline = self.began + timeout
 
+    def accepts(self, entry: Entry) -> bool:
+        """Whether a hit that another caller has read is of use. That caller may have given `stale`, or may have needed no tags."""
+        return entry.valid_at > self.began and (not entry.is_stale or self.lifetime.stale > 0) and (entry.tags is not None or not builders())
+
 
 class Load:
     """One call of a loader. It is created under the engine's lock, so that no other waiter starts the same load."""
@@ -56,7 +55,7 @@ class Load:
         self, engine: "Engine", call: Call, keys: dict[str, Any], entries: dict[str, Entry], crowds: dict[str, Crowd], has_permit: bool,
     ) -> None:
         self.engine, self.store, self.call, self.keys, self.entries = engine, engine.store, call, keys, entries
-        self.outer, self.tags, self.done = outer_loads(), list(call.tags), engine.runtime.event()
+        self.outer, self.parts, self.done = outer_loads(), Parts(call.tags), engine.runtime.event()
         self.waited = now() - call.began
         self.permits, self.has_permit = engine.fallback_loads, has_permit
         self.shares_error = not call.is_batch and not has_permit
@@ -75,13 +74,17 @@ class Load:
                 raise CacheTimeout(TOO_LATE)
             return loaded
         except Exception as error:
-            if self.call.is_warming or any(entry.state != "hit" for entry in self.entries.values()):
+            if self.call.is_warming or not all(map(self.outlasts_failure, self.entries.values())):
                 raise
             self.store.warn("A refresh failed, so the cached value is served", error)
             return self.entries
         finally:
             # A load that outlives its caller may fail only because that caller's connections are closed.
             self.shares_error = False
+
+    def outlasts_failure(self, entry: Entry) -> bool:
+        """The TTL may have ended during an early refresh."""
+        return entry.state == "hit" and (self.call.lifetime.stale > 0 or now() < entry.fresh_until)
 
     def cancel_unless_wanted(self) -> None:
         """A load that nobody waits for would only hold its database connection. A refresh goes on, for `max_load_time`."""
@@ -151,20 +154,24 @@ class Load:
         for _, running in self.places.values():
             running.began = began
         wanted = [self.keys[name] for name in self.entries]
-        result = await self.engine.runtime.call(call.loader, wanted if call.is_batch else wanted[0])
+        runtime = self.engine.runtime
+        async with as_request(store.settings.around_refresh, isinstance(runtime, Tasks)) if self.is_background else nullcontext():
+            with self.parts.collecting():
+                result = await runtime.call(call.loader, wanted if call.is_batch else wanted[0])
         self.keep()
+        own_tags = self.engine.scoped(self.parts.own)
         if call.is_batch:
             if not hasattr(result, "items"):
                 raise TypeError(f"a loader of several keys must return a dict from keys to values, not {type(result).__name__}")
             result = {self.engine.name(key): value for key, value in result.items()}
-        times = {}
+        times, all_tags = {}, [*own_tags, *self.parts.inherited]
         for name, entry in self.entries.items():
             value = result.get(name) if call.is_batch else result
             data = store.encode(value)
             if chosen := call.lifetime.of(value):
                 times[name] = chosen
-            loaded[name] = replace(entry, state="hit", valid_at=began, data=data, value=store.decode(data))
-        if not store.accepts_tags(tags := self.engine.scoped(self.tags)):
+            loaded[name] = replace(entry, state="hit", valid_at=began, data=data, value=store.decode(data), is_stale=False, tags=all_tags)
+        if not store.accepts_tags(tags := store.tags_to_store(own_tags, self.parts.inherited, self.entries.values())):
             times = {}
         await store.decline({name: entry for name, entry in self.entries.items() if name not in times})
         # A miss has no token only on a server without leases.

@@ -3,7 +3,7 @@
 import math
 import threading
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from ._listener import Listener
 from ._runtime import now
@@ -13,6 +13,24 @@ from ._store import Entry, Store
 GROUPS = 1024
 RETRY = 1
 TURN = 0.005
+
+
+class TagChanges:
+    """When this process has last invalidated each group of tags. A copy in any of its caches may have inherited one."""
+
+    def __init__(self) -> None:
+        self.last, self.changed_at = -math.inf, [-math.inf] * GROUPS
+
+    def note(self, tags: Iterable[str]) -> None:
+        for tag in tags:
+            self.changed_at[hash(tag) % GROUPS] = now()
+        self.last = now()
+
+    def outdate(self, entry: Entry) -> bool:
+        return entry.valid_at <= self.last and any(entry.valid_at <= self.changed_at[hash(tag) % GROUPS] for tag in entry.tags or ())
+
+
+tag_changes = TagChanges()
 
 
 class Local:
@@ -59,7 +77,7 @@ class Local:
             if entry is None or now() >= min(entry.valid_at + min(self.ttl, ttl), entry.fresh_until) or not self.is_current():
                 return None
             # No notice comes for an invalidation that has failed.
-            if entry.valid_at <= self.store.backlog.grown_at:
+            if entry.valid_at <= self.store.backlog.grown_at or entry.tags and tag_changes.outdate(entry):
                 return None
             self.entries.move_to_end(name)
             return entry
@@ -71,7 +89,7 @@ class Local:
         with self.lock:
             # A reply that was on its way during an invalidation may hold the old value.
             if entry.valid_at > max(self.cleared_at, self.changed_at[hash(name) % GROUPS]) and not entry.is_stale and self.is_current():
-                self.entries[name] = Entry("hit", entry.valid_at, entry.data, fresh_until=entry.fresh_until)
+                self.entries[name] = Entry("hit", entry.valid_at, entry.data, fresh_until=entry.fresh_until, tags=entry.tags)
                 self.entries.move_to_end(name)
                 if len(self.entries) > self.size:
                     self.entries.popitem(last=False)

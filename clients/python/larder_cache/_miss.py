@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._crowd import Crowd, Waiter
 from ._loading import TOO_LATE, Call, Load, outer_loads
-from ._options import MAX_WAIT, CacheTimeout
+from ._options import CacheTimeout
 from ._orphans import Orphan
 from ._runtime import now
 from ._store import POLL, Entry
@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from ._engine import Engine
 
 SLOW = "A load took longer than 'max_wait' (%g s), so other callers load too. Raise that option if your loads are this slow."
-UNBOUNDED = "A call has waited %g s for another caller's load. Set 'max_wait' beside 'timeout', so that it loads for itself."
 PERMIT_POLL = 0.1
 
 
@@ -41,10 +40,10 @@ class Miss:
                 if load:
                     if self.is_overdue:
                         self.store.warn_once(SLOW, self.store.settings.max_wait)
-                    values |= {name: entry.value for name, entry in (await load.values()).items()}
+                    values |= {name: self.engine.handed(entry, self.call).value for name, entry in (await load.values()).items()}
                 elif event:
                     replies = await self.wait(event, decided)
-                values |= {name: self.store.decode(entry.data) for name, entry in found.items()}
+                values |= {name: self.store.decode(self.engine.handed(entry, self.call).data) for name, entry in found.items()}
             return values
         finally:
             with self.engine.lock:
@@ -91,7 +90,7 @@ class Miss:
             crowd = waiter.crowd
             if name in replies:
                 crowd.observe(replies[name])
-            reply, has_result = replies.get(name), crowd.result.valid_at > self.call.began
+            reply, has_result = replies.get(name), self.call.accepts(crowd.result)
             if not has_result and crowd.error and crowd.error_valid_at > self.call.began and not self.call.is_batch:
                 if reply and reply.owns_lease():
                     self.unused.append(Orphan(name, reply.token))
@@ -139,14 +138,12 @@ class Miss:
         if not self.has_waited:
             self.has_waited = True
             self.store.count("waits")
-        if self.store.settings.max_wait == math.inf and now() > call.began + MAX_WAIT:
-            self.store.warn_once(UNBOUNDED, MAX_WAIT)
         if now() >= call.deadline:
             raise CacheTimeout(TOO_LATE)
         until = min(call.deadline, waiter.next_change(decided))
         if call.is_batch or waiter.crowd.poller is self and waiter.crowd.seen.state != "down":
             if now() >= self.poll_at or waiter.crowd.changed_at > self.poll_at - POLL:
-                entries = await self.store.read(list(self.waiters), bool(call.tags), shares=True)
+                entries = await self.store.read(list(self.waiters), bool(call.tags), shares=True, takes_stale=call.lifetime.stale > 0)
                 self.poll_at = now() + POLL
                 replies = dict(zip(self.waiters, entries))
                 leased = {name: entry for name, entry in replies.items() if entry.owns_lease()}

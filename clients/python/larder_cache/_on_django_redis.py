@@ -14,9 +14,9 @@ from django_redis.client import DefaultClient, HerdClient, ShardClient
 from django_redis.exceptions import ConnectionInterrupted
 from redis.exceptions import RedisError
 
-from ._django_leases import Leases
-from ._django_values import clear, delete_matching, is_value
-from ._loading import outer_loads
+from ._django_leases import TIMEOUTS, Leases
+from ._django_values import is_value
+from ._parts import builders
 
 IS_LEASE = r"return redis.pcall('GETRANGE', KEYS[1], 0, 2) == 'L\1\2'"
 END_LEASE = r"return redis.pcall('GETRANGE', KEYS[1], 0, 2) == 'L\1\2' and redis.call('DEL', KEYS[1])"
@@ -64,7 +64,11 @@ class LeaseAware(DefaultClient):
 
     def __init__(self, server: Any, params: dict[str, Any], backend: Any) -> None:
         super().__init__(server, params, backend)
-        self.connection_factory._pools = pools.setdefault(backend._identity, {})
+        factory = self.connection_factory
+        factory._pools = pools.setdefault(backend._identity, {})
+        # These yield to SOCKET_TIMEOUT and SOCKET_CONNECT_TIMEOUT.
+        defaults = {name: it for name, it in TIMEOUTS.items() if not self._options.get(name.upper())}
+        factory.pool_cls_kwargs = defaults | factory.pool_cls_kwargs
 
     def _ask(self, script: str, key: Any, version: int | None) -> bool:
         with interruptible(self.get_client(write=script is END_LEASE)) as client:
@@ -72,7 +76,7 @@ class LeaseAware(DefaultClient):
 
     def get_next_client_index(self, write: bool = True, tried: list[int] | None = None) -> int:
         # A loader must not build its value from a replica, which may have missed a deletion.
-        return int(super().get_next_client_index(write or len(self._server) > 1 and bool(outer_loads()), tried))
+        return int(super().get_next_client_index(write or len(self._server) > 1 and bool(builders()), tried))
 
     def decode(self, value: Any) -> Any:
         return LEASED if isinstance(value, bytes) and not is_value(value) else super().decode(value)
@@ -102,13 +106,9 @@ class LeaseAware(DefaultClient):
             self._ask(END_LEASE, key, version)
             return super()._incr(key, delta, version, *args, **kwargs)
 
-    def delete_pattern(self, pattern: str, version: int | None = None, prefix: str | None = None, client: Any = None, itersize: int | None = None) -> int:
-        with interruptible(self.get_client(write=True) if client is None else client) as primary:
-            return delete_matching(primary, self.make_pattern(pattern, version=version, prefix=prefix), itersize or 1000)
-
-    def clear(self, client: Any = None) -> bool:
-        with interruptible(self.get_client(write=True) if client is None else client) as primary:
-            return clear(primary, self._backend._own_keys())
+    def clear(self, client: Any = None) -> Any:
+        """django-redis would flush the database."""
+        return (self._backend.owner if isinstance(self._backend, Extras) else self._backend).clear()
 
 
 @cache
@@ -124,7 +124,7 @@ class OnDjangoRedis(Leases, RedisCache):
 
     def __init__(self, server: Any, params: dict[str, Any]) -> None:
         options = {name: value for name, value in params.get("OPTIONS", {}).items() if name.isupper()}
-        # As in version 0.5, lower-case options go to the pool, and SENTINELS needs no further option.
+        # Lower-case options go to the pool, and SENTINELS needs no further option.
         if others := {name: value for name, value in params.get("OPTIONS", {}).items() if not name.isupper()}:
             options["CONNECTION_POOL_KWARGS"] = others | options.get("CONNECTION_POOL_KWARGS", {})
         if options.get("SENTINELS") and not hasattr(site, "DJANGO_REDIS_CONNECTION_FACTORY"):
@@ -136,6 +136,9 @@ class OnDjangoRedis(Leases, RedisCache):
     def _parts(self) -> tuple[Any, Any, Any]:
         client = self.client
         return client.get_client(write=True), SimpleNamespace(dumps=client.encode, loads=client.decode), client._compressor
+
+    def _ignores_errors(self) -> bool:
+        return bool(self._ignore_exceptions)
 
     def _name(self, key: Any, version: int | None) -> str:
         return str(self.client.make_key(key, version=version))
@@ -161,4 +164,4 @@ class Extras(RedisCache):
 
     def __init__(self, owner: Any, params: dict[str, Any]) -> None:
         super().__init__(owner._servers, {**params, "OPTIONS": {}})
-        self.owner, self._identity, self._own_keys, self._client_cls = owner, owner._identity, owner._own_keys, Borrowed
+        self.owner, self._identity, self._client_cls = owner, owner._identity, Borrowed

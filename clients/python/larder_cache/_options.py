@@ -1,17 +1,17 @@
 """Options and errors."""
 
-import math
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from importlib.util import find_spec
 from typing import Any, TypedDict
 
-from ._codecs import Codec, Json
+from ._codecs import Codec, DefaultCodec
 from ._lifetime import Seconds, seconds
 
 MAX_WAIT = 2
-TIMES = ("max_wait", "timeout", "lease", "max_load_time", "refresh_pause", "local_ttl")
+REQUEST_TIMEOUT = 2
+TIMES = ("max_wait", "timeout", "request_timeout", "lease", "max_load_time", "refresh_pause", "local_ttl")
 
 
 class CacheError(Exception):
@@ -33,9 +33,11 @@ class Options(TypedDict, total=False):
     tag_scope: str
     max_wait: Seconds
     timeout: Seconds
+    request_timeout: Seconds
     lease: Seconds
     max_load_time: Seconds
     background_refresh: bool
+    around_refresh: Callable[[], Any]
     max_refreshes: int
     refresh_pause: Seconds
     max_fallback_loads: int
@@ -48,13 +50,15 @@ class Options(TypedDict, total=False):
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    codec: Codec = field(default_factory=Json)
+    codec: Codec = field(default_factory=DefaultCodec)
     tag_scope: str | None = None
     max_wait: float = MAX_WAIT
     timeout: float = 30
+    request_timeout: float = REQUEST_TIMEOUT
     lease: float = 10
     max_load_time: float = 300
     background_refresh: bool = False
+    around_refresh: Callable[[], Any] | None = None
     max_refreshes: int = 100
     refresh_pause: float = 1
     max_fallback_loads: int = sys.maxsize
@@ -65,7 +69,7 @@ class Settings:
     on_event: Callable[[str], object] | None = None
 
     def __post_init__(self) -> None:
-        for name in ("max_wait", "timeout", "lease", "max_load_time", "max_fallback_loads", "max_refreshes", "local_size"):
+        for name in ("timeout", "max_wait", "request_timeout", "lease", "max_load_time", "max_fallback_loads", "max_refreshes", "local_size"):
             if not getattr(self, name) > 0:
                 raise ValueError(f"{name} must be above 0")
         if self.lease > 3600 or not 0 <= self.jitter <= 1 or self.local_ttl < 0:
@@ -77,13 +81,18 @@ class Settings:
         if self.compress_above is not None and not find_spec("lz4"):
             raise ImportError("compress_above needs the package lz4, which the extra larder-cache[lz4] installs")
 
+    @property
+    def deletion_timeout(self) -> float:
+        """A read has the loader to turn to, whereas a deletion should outlast a failover."""
+        return min(2.5 * self.request_timeout, self.timeout)
+
 
 def settings_for(**options: Any) -> Settings:
     options |= {name: seconds(options[name], name) for name in TIMES if name in options}
     if "timeout" in options:
-        # Programs that were written before `max_wait` existed chose their longest wait with `timeout`.
-        options.setdefault("max_wait", math.inf)
+        # The deadline must leave time for both waits and a load.
+        options.setdefault("max_wait", min(MAX_WAIT, options["timeout"] / 3))
+        options["request_timeout"] = min(options.get("request_timeout", REQUEST_TIMEOUT), options["timeout"])
     elif "max_wait" in options:
-        # The default deadline must leave time for both waits and a load.
         options["timeout"] = max(30, min(3 * options["max_wait"], 86_400))
     return Settings(**options)

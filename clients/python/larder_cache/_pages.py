@@ -17,10 +17,11 @@ from django.core.cache import caches
 from django.http import Http404
 from django.middleware.cache import CacheMiddleware
 from django.utils import timezone, translation
-from django.utils.cache import patch_vary_headers
+from django.utils.cache import patch_cache_control, patch_vary_headers
 from django.views.decorators.cache import cache_page as plain_cache_page
 
-from ._inputs import Inputs
+from ._inputs import AUTHORIZATION, NOBODY, USER, Inputs
+from ._parts import Parts, bequeath
 from ._runtime import finish, now
 from ._stamps import Stamps
 from ._store import Entry
@@ -28,7 +29,7 @@ from ._store import Entry
 View = TypeVar("View", bound=Callable[..., Any])
 Tags = Sequence[str] | Callable[..., Sequence[str]]
 LOOKUPS_MAX = 5
-# A page's stamp follows the names that it varies on, so that version 0.5 can still unpack the entry.
+# A page's stamp follows the names that it varies on.
 STAMPED = "stamp:"
 # A stamp is renewed shortly before its page is stored, and must not expire first.
 STAMP_MARGIN = 10
@@ -40,6 +41,10 @@ def digest(*parts: object) -> str:
 
 def variant(inputs: Inputs, names: Sequence[str]) -> str:
     return digest([(name, inputs.value(name)) for name in names if not name.startswith(STAMPED)])
+
+
+def header_of(name: str) -> str:
+    return name.removeprefix("HTTP_").replace("_", "-").title() if name.startswith("HTTP_") else "Cookie"
 
 
 class Verdict(CacheMiddleware):
@@ -70,7 +75,7 @@ class Visit:
 
     def __init__(self, request: Any, verdict: Verdict, tags: Sequence[str], stale: float) -> None:
         # A REST framework wraps Django's request.
-        self.request, self.verdict, self.tags, self.stale = getattr(request, "_request", request), verdict, tags, stale
+        self.request, self.verdict, self.parts, self.stale = getattr(request, "_request", request), verdict, Parts(tags), stale
         self.cache = caches[verdict.cache_alias]
         self.renders, self.name, self.entry = self.cache.renders, "", Entry("down")
         self.key, self.has_ended, self.began = "", False, now()
@@ -85,11 +90,10 @@ class Visit:
         request._cache_update_cache = False
         language = getattr(request, "LANGUAGE_CODE", translation.get_language())
         url = digest(request.build_absolute_uri(), language, timezone.get_current_timezone_name())
-        for outer in self.outer:
-            # The outer page contains this one. It may also hold the lease of the same key, for which this request would wait.
-            outer.tags = [*outer.tags, *self.tags]
+        bequeath(self.renders.engine.scoped(self.parts.own))
         self.key, key_of_get = (f"views.decorators.cache.cache_page.{self.verdict.key_prefix}.{it}.{url}" for it in (request.method, "GET"))
-        if any(outer.key == self.key for outer in self.outer):
+        # An outer page may hold the lease of the same key, for which this request would wait.
+        if self.inputs.user is None or any(outer.key == self.key for outer in self.outer):
             return None
         response = finish(self.look_up(key_of_get, may_render=False)) if request.method == "HEAD" else None
         if response is not None or (response := finish(self.look_up(self.key, may_render=True))) is not None:
@@ -113,7 +117,7 @@ class Visit:
                 suffix = detour
                 continue
             if may_render and self.is_due(name, entry):
-                entry = await self.renders.read(name, bool(self.tags), self.began)
+                entry = await self.renders.read(name, bool(self.parts.own), self.began)
             if entry.value:
                 names, own_variant, stored, response = entry.value
                 if (wanted := variant(self.inputs, names)) != own_variant:
@@ -129,6 +133,9 @@ class Visit:
                     await store.release({name: entry})
                     break
                 if not entry.token and (may_render or not entry.is_stale):
+                    bequeath(entry.tags or ())
+                    for outer in self.outer:
+                        outer.inputs.read.update(it for it in names if not it.startswith(STAMPED))
                     response["Age"] = max(0, int(time.time() - stored))
                     return response
             if may_render:
@@ -158,7 +165,8 @@ class Visit:
         self.request._larder_visits = (*self.outer, self)
         self.inputs.watch()
         try:
-            yield
+            with self.parts.collecting():
+                yield
         finally:
             self.request._larder_visits = self.outer
 
@@ -186,13 +194,21 @@ class Visit:
         # Middleware and REST frameworks still change a response before they render it. They may also replace it.
         render, close, earlier = response.render, self.request.close, vars(response).get("render")
 
-        def guarded_render() -> Any:
-            # The page could not be pickled with this function in it.
+        def restore() -> None:
+            # The page could not be pickled with our function in it.
             vars(response).pop("render", None)
             if earlier:
                 response.render = earlier
-            with self.guarding():
+
+        def guarded_render() -> Any:
+            restore()
+            with self.guarding(), self.parts.collecting():
                 return render()
+
+        async def guarded_async_render() -> Any:
+            restore()
+            with self.guarding(is_async=True), self.parts.collecting():
+                return await render()
 
         def guarded_close() -> None:
             # Without this, the request would refer to itself until the next garbage collection.
@@ -202,8 +218,7 @@ class Visit:
 
         self.request.close = guarded_close
         # Django must still recognise a method that it has to await.
-        if not iscoroutinefunction(render):
-            response.render = guarded_render
+        response.render = guarded_async_render if iscoroutinefunction(render) else guarded_render
         response.add_post_render_callback(self.store)
         return response
 
@@ -218,15 +233,19 @@ class Visit:
 
     def store(self, response: Any) -> None:
         verdict, used = self.verdict, self.inputs.used()
+        bequeath(self.renders.engine.scoped(self.parts.own))
         verdict.process_response(self.request, response)
-        if used:
-            # Caches downstream know only whole headers, and on a hit the session's middleware adds nothing.
-            patch_vary_headers(response, ["Cookie"])
-        if verdict.ttl > 0 and (stamp := self.stamp()):
-            is_public = "public" in response.get("Cache-Control", "").lower()
-            names = [*verdict.headers, *used, *([] if is_public else ["HTTP_AUTHORIZATION"]), STAMPED + stamp]
+        is_public = "public" in response.get("Cache-Control", "").lower()
+        # Caches downstream know only whole headers, and on a hit the session's middleware adds nothing.
+        if headers := [header_of(it) for it in used if it.startswith(("HTTP_", "cookie:", "session"))]:
+            patch_vary_headers(response, list(dict.fromkeys(headers)))
+        is_hidden = not is_public and self.inputs.has_hidden_login()
+        if not is_public and (is_hidden or self.inputs.user != NOBODY):
+            patch_cache_control(response, private=True)
+        if verdict.ttl > 0 and not is_hidden and (stamp := self.stamp()):
+            names = list(dict.fromkeys([*verdict.headers, *used, *([] if is_public else [AUTHORIZATION, USER]), STAMPED + stamp]))
             page = (names, variant(self.inputs, names), time.time(), response)
-            finish(self.renders.write(self.name, self.entry, page, verdict.ttl, self.stale, self.tags))
+            finish(self.renders.write(self.name, self.entry, page, verdict.ttl, self.stale, self.parts))
             finish(self.renders.put_signposts(self.path, verdict.ttl + self.stale))
         else:
             finish(self.renders.decline(self.name, self.entry, response.status_code in (301, 404, 410), response.status_code >= 500))

@@ -1,10 +1,10 @@
 """Decides what becomes of a token that arrives with a usable value: the caller refreshes it, the background does, or nobody does yet."""
 
-from contextvars import copy_context
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from ._loading import Call, Load, current
+from ._frameworks import refresh_context
+from ._loading import Call, Load
 from ._runtime import now
 from ._store import Entry
 
@@ -35,10 +35,7 @@ class Refreshes:
         return entries | {name: replace(it, token=None) for name, it in (unused | wanted).items()}
 
     def start(self, entries: dict[str, Entry], keys: dict[str, Any], call: Call) -> bool:
-        engine = self.engine
-        # The loader keeps the caller's context variables, such as its tenant or trace, but is no part of an outer load.
-        context = copy_context()
-        context.run(current.set, None)
+        engine, context = self.engine, refresh_context()
         with engine.lock:
             if len(self.running) >= self.settings.max_refreshes or engine.is_closed:
                 return False

@@ -6,7 +6,6 @@ value that is always stale. Its readers get a token at once, so they do not wait
 
 import json
 import math
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -14,7 +13,7 @@ from typing import Any
 from ._engine import Engine
 from ._lifetime import Times
 from ._miss import SLOW
-from ._options import MAX_WAIT
+from ._parts import Parts
 from ._runtime import now
 from ._store import POLL, Entry, millis
 
@@ -26,8 +25,7 @@ SIGNPOST = ".varies"
 class Renders:
     def __init__(self, engine: Engine) -> None:
         self.engine, self.store = engine, engine.store
-        # A render may be dropped without notice, so even a program that sets only `timeout` gets a bound.
-        self.max_wait = MAX_WAIT if engine.settings.max_wait == math.inf else engine.settings.max_wait
+        self.max_wait = engine.settings.max_wait
         self.claims: dict[tuple[str, bytes | None], float] = {}
 
     async def read(self, name: str, has_tags: bool, began: float) -> Entry:
@@ -76,8 +74,8 @@ class Renders:
             self.claims[name, entry.lease] = now() + self.max_wait
             return True
 
-    async def write(self, name: str, entry: Entry, value: Any, ttl: float, stale: float, tags: Sequence[str]) -> None:
-        scoped = self.engine.scoped(tags)
+    async def write(self, name: str, entry: Entry, value: Any, ttl: float, stale: float, parts: Parts) -> None:
+        scoped = self.store.tags_to_store(self.engine.scoped(parts.own), parts.inherited, [entry])
         if not self.store.accepts_tags(scoped):
             await self.decline(name, entry)
         elif entry.token or entry.state == "miss":

@@ -16,17 +16,15 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import Context
 from typing import Any, TypeVar
-from weakref import WeakSet
 
-from ._connections import lacks_timeout
+from ._bounded import bounded, disconnect_copies
+from ._options import Settings
 
 T = TypeVar("T")
 Work = Coroutine[Any, Any, T]
 Command = tuple[str | bytes | int, ...]
 now = time.perf_counter
 log = logging.getLogger("larder_cache")
-NO_TIMEOUT = "The client has no 'socket_timeout', so a server that stops answering blocks its callers. Set it, and 'socket_connect_timeout'."
-advised: WeakSet[Any] = WeakSet()
 
 
 def finish(work: Work[T]) -> T:
@@ -46,13 +44,19 @@ def pipeline(client: Any, commands: Sequence[Command]) -> Any:
 
 
 class Threads:
-    def __init__(self, client: Any) -> None:
+    def __init__(self, client: Any, settings: Settings) -> None:
         if inspect.iscoroutinefunction(client.execute_command):
             raise TypeError("a client of redis.asyncio needs AsyncCache")
-        self.client = client
-        if lacks_timeout(client) and client not in advised:
-            advised.add(client)
-            log.warning(NO_TIMEOUT)
+        self.client, self.request_timeout, self.clients = client, settings.request_timeout, dict[float | None, Any]()
+
+    def client_for(self, patience: float | None) -> Any:
+        """A patient request is repeated once, because after a failover a cluster's client needs one failure to learn the new primary."""
+        if patience not in self.clients:
+            self.clients[patience] = bounded(self.client, patience or self.request_timeout, cluster_retries=int(bool(patience)))
+        return self.clients[patience]
+
+    def disconnect(self) -> None:
+        disconnect_copies(self.client)
 
     def event(self) -> Any:
         """Looks the class up each time, because gevent replaces it."""
@@ -62,16 +66,17 @@ class Threads:
         return threading.Semaphore(permits)
 
     async def send(self, commands: Sequence[Command], patience: float | None) -> Any:
-        """Only the client's own timeouts can end a blocking request."""
+        client = self.client_for(patience)
         if len(commands) > 1:
-            return pipeline(self.client, commands)
-        return [self.client.execute_command(*commands[0], NEVER_DECODE=True)]
+            return pipeline(client, commands)
+        return [client.execute_command(*commands[0], NEVER_DECODE=True)]
 
-    async def send_to_any(self, command: Command, patience: float) -> None:
-        self.client.execute_command(*command, **any_node(self.client, command))
+    async def send_to_any(self, command: Command, patience: float) -> Any:
+        client = self.client_for(patience)
+        return client.execute_command(*command, **any_node(client, command))
 
     async def scan(self, pattern: str) -> AsyncIterator[Any]:
-        for key in self.client.scan_iter(match=pattern, count=1000):
+        for key in self.client_for(None).scan_iter(match=pattern, count=1000):
             yield key
 
     async def call(self, loader: Callable[[Any], Any], argument: Any) -> Any:
@@ -136,15 +141,15 @@ class Tasks:
     event = asyncio.Event
     semaphore = asyncio.Semaphore
 
-    def __init__(self, client: Any, request_timeout: float) -> None:
+    def __init__(self, client: Any, settings: Settings) -> None:
         if not hasattr(client, "__aenter__"):
             raise TypeError("AsyncCache needs a client of redis.asyncio")
-        if not request_timeout > 0:
-            raise ValueError("request_timeout must be above 0")
-        self.client = client
-        self.request_timeout = request_timeout
+        self.client, self.request_timeout = client, settings.request_timeout
         # The event loop holds tasks only weakly.
         self.tasks: set[asyncio.Task[Any]] = set()
+
+    def disconnect(self) -> None:
+        """Requests use only the application's connections."""
 
     async def send(self, commands: Sequence[Command], patience: float | None) -> Any:
         with Deadline(patience or self.request_timeout):
@@ -152,9 +157,9 @@ class Tasks:
                 return await pipeline(self.client, commands)
             return [await self.client.execute_command(*commands[0], NEVER_DECODE=True)]
 
-    async def send_to_any(self, command: Command, patience: float) -> None:
+    async def send_to_any(self, command: Command, patience: float) -> Any:
         with Deadline(patience):
-            await self.client.execute_command(*command, **any_node(self.client, command))
+            return await self.client.execute_command(*command, **any_node(self.client, command))
 
     async def scan(self, pattern: str) -> AsyncIterator[Any]:
         async for key in self.client.scan_iter(match=pattern, count=1000):

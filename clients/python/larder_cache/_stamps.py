@@ -66,6 +66,8 @@ class Stamps:
         return replies
 
     async def current(self) -> str | None:
+        if self.store.backlog.groups and any(map(self.values.is_outdated, (self.list_name, self.name))):
+            raise ConnectionError("a purge of the page has failed, and is being repeated")
         stored_list, stamp = await self.ask(("GET", self.list_name), ("GET", self.name))
         if not is_value(stored_list):
             # A purge would now miss the stamp, so the pages must not become valid again with the next list.

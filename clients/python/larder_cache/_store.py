@@ -1,18 +1,18 @@
 """The commands for Larder, the fallback for other servers, and the meaning of their errors."""
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any, Literal
 
 from ._backlog import backlog_of
-from ._codecs import Json, changed_by_json
-from ._connections import ask_patiently, is_in_memory
+from ._connections import ask_patiently, is_in_memory, library_of
 from ._lifetime import Lifetime, Times
 from ._options import CacheError, Settings, TagsUnsupported
 from ._orphans import Orphan, Orphans
+from ._parts import builders
 from ._runtime import Command, Tasks, Threads, log, now
 
 COUNTERS = ("hits", "misses", "loads", "load_errors", "waits", "fallbacks", "refused_stores")
@@ -26,19 +26,20 @@ WARNING_INTERVAL = 10
 TAGS_MAX = 1024
 SERVER_LEASE = 10
 RESTS_MAX = 10_000
-DETAILS_PROBE_INTERVAL = 60
-# After a value of this size, a cache asks for compressed values, which another process may have stored.
-LARGE = 16 << 10
+# A token of this length has no position in the server's log of tags, so it cannot store any.
+UNTAGGED_TOKEN = 16
 LZ4_EXPANSION_MAX = 256
 HAS_LZ4 = find_spec("lz4") is not None
-CHANGED = "JSON changes %s, so callers do not get what the loader returned. Use the option codec=TypedJson()."
+DETAILS = ("DETAILS", "LZ4" if HAS_LZ4 else "PLAIN")
+NO_INHERITANCE = "The server is older than 0.8, so an outer value inherits only the tags that its parts' calls name."
 # CACHE.SET has no option for this. Byte 3 of an entry tells the server and the Rust client that its value is an LZ4 block.
 SET_COMPRESSED = """
 local stored = redis.call('CACHE.SET', KEYS[1], unpack(ARGV))
 if stored == 1 then redis.call('SETRANGE', KEYS[1], 3, string.char(0x32)) end
 return stored"""
+SHARED = "cannot be merged between regions"
 OTHER_FORMAT = ("not a cache entry", "larder-client", "entry is damaged", "tags are off")
-NO_TAGS = "tags need Larder 0.4 or later with 'cache-tags yes' on every node: run 'larder cluster config set HOST:PORT cache-tags yes'"
+NO_TAGS = "tags need Larder on every node, and before release 0.8 its option 'cache-tags yes'"
 # What has become of a loaded value. The server refuses it if its lease has ended.
 Outcome = Literal["stored", "refused", "failed"]
 
@@ -60,9 +61,20 @@ class Entry:
     is_full: bool = False
     # The end of the TTL, if the server has reported it.
     fresh_until: float = math.inf
+    # With their scopes, or None if the read has not asked for them.
+    tags: Sequence[str] | None = None
 
     def owns_lease(self) -> bool:
         return bool(self.token and not self.lease)
+
+    def without_value(self, has_shared: bool) -> "Entry":
+        """What a stale entry is to a caller that has given no `stale`."""
+        if self.owns_lease():
+            return Entry("miss", self.valid_at, token=self.token)
+        # The server has neither given a lease nor described one, so it refuses writes.
+        if has_shared and not self.lease:
+            return Entry("down", is_full=True)
+        return Entry("busy", self.valid_at, token=self.token, lease=self.lease, leased_at=self.leased_at)
 
     def with_lease(self, age_ms: int, lease: bytes) -> "Entry":
         self.lease, self.leased_at = lease, now() - age_ms / 1000
@@ -98,7 +110,7 @@ def is_unknown(reply: object) -> bool:
 
 
 def refuse_shared(error: Exception) -> None:
-    if says(error, "cannot be merged between regions"):
+    if says(error, SHARED):
         raise CacheError(f"the key has a shared prefix, and a cache in several regions needs an invalidate prefix: {error}") from error
 
 
@@ -108,16 +120,14 @@ class Store:
         self.settings = settings
         self.lease: Command = () if settings.lease == SERVER_LEASE else ("LEASE", millis(settings.lease))
         self.failures = 0
-        self.paused_until = self.plain_until = self.unshared_until = self.undetailed_until = self.quiet_until = -math.inf
+        self.paused_until = self.plain_until = self.untagged_until = self.quiet_until = -math.inf
         self.compress_above = None if is_in_memory(runtime.client) else settings.compress_above
-        self.wants_details = self.compress_above is not None or bool(settings.local_ttl)
         self.backlog = backlog_of(runtime.client)
         # Until these times, a key whose refresh has failed is not refreshed again.
         self.rests: dict[str, float] = {}
         self.counts = dict.fromkeys(COUNTERS, 0)
         self.warned: set[str] = set()
-        # valkey-py has its own copies of redis-py's exceptions.
-        library = "Valkey" if any(kind.__module__.startswith("valkey.") for kind in type(runtime.client).__mro__) else "Redis"
+        library = library_of(runtime.client).title()
         self.exceptions = import_module(f"{library.lower()}.exceptions")
         self.errors: tuple[type[Exception], ...] = (
             getattr(self.exceptions, f"{library}Error"), getattr(self.exceptions, f"{library}ClusterException"), OSError,
@@ -145,7 +155,7 @@ class Store:
             try:
                 replies: list[Any] = await self.runtime.send(commands, patience)
             except self.errors as error:
-                if self.is_pool_full(error) and now() < began + self.settings.timeout:
+                if self.is_pool_full(error) and now() < began + self.settings.deletion_timeout:
                     await self.runtime.sleep(POLL)
                     continue
                 if self.is_outage(error):
@@ -207,26 +217,35 @@ class Store:
         self.warn_once("The server lacks CACHE.GET. Using GET and SET, without protection from stampedes and stale values.")
 
     def read_options(self, shares: bool) -> Command:
-        return (*self.lease, "SHARE", 0) if shares and now() >= self.unshared_until else self.lease
+        return (*self.lease, "SHARE", 0) if shares else self.lease
 
-    async def ask_entries(self, commands: list[Command]) -> list[Any]:
-        """Sends CACHE.GET, with the option DETAILS if this cache has a use for it."""
-        if not self.wants_details or now() < self.undetailed_until:
-            return await self.send(commands)
-        replies = await self.send([(*it, "DETAILS", "LZ4" if HAS_LZ4 else "PLAIN") for it in commands])
-        if refused := [at for at, reply in enumerate(replies) if says(reply, "syntax error")]:  # Larder 0.6 lacks the option.
-            self.undetailed_until = now() + DETAILS_PROBE_INTERVAL
-            for at, reply in zip(refused, await self.send([commands[at] for at in refused])):
-                replies[at] = reply
-        return replies
+    async def ask_entries(self, commands: list[Command], shares: bool = False) -> list[Any]:
+        """Sends CACHE.GET. The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process."""
+        if (shares or builders() or self.settings.local_ttl or self.backlog.groups) and now() >= self.untagged_until:
+            replies = await self.send([(*it, "WITHTAGS") for it in commands])
+            if refused := [at for at, reply in enumerate(replies) if says(reply, "syntax error")]:
+                self.untagged_until = now() + PROBE_INTERVAL
+                if builders():
+                    self.warn_once(NO_INHERITANCE)
+                for at, reply in zip(refused, await self.send([commands[at] for at in refused])):
+                    replies[at] = reply
+            return replies
+        return await self.send(commands)
 
-    async def read(self, names: Sequence[str], has_tags: bool, shares: bool = False) -> list[Entry]:
+    async def read(self, names: Sequence[str], has_tags: bool, shares: bool = False, takes_stale: bool = True) -> list[Entry]:
         """With `shares`, an entry also describes another caller's lease."""
         if not self.backlog.groups:
-            return await self.read_server(names, has_tags, shares)
-        wanted = [name for name in names if not self.bypasses(name)]
-        entries = dict(zip(wanted, await self.read_server(wanted, has_tags, shares))) if wanted else {}
-        return [entries.get(name) or Entry("down") for name in names]
+            entries = await self.read_server(names, has_tags, shares)
+        else:
+            wanted = [name for name in names if not self.bypasses(name)]
+            found = dict(zip(wanted, await self.read_server(wanted, has_tags, shares))) if wanted else {}
+            outdated = {name: it for name, it in found.items() if self.backlog.has_any_tag(it.tags or ())}
+            await self.release(outdated)
+            entries = [found[name] if name in found and name not in outdated else Entry("down") for name in names]
+        for at, entry in enumerate(entries):
+            if entry.is_stale and not takes_stale:
+                entries[at] = entry.without_value(shares)
+        return entries
 
     async def read_server(self, names: Sequence[str], has_tags: bool, shares: bool) -> list[Entry]:
         if self.failures and self.is_paused():
@@ -237,9 +256,9 @@ class Store:
         entries, options = [], self.read_options(True) if shares else self.lease
         # Taking a lease only to release it would turn each read of a resting key into two writes.
         resting = set(filter(self.is_resting, names)) if self.rests and not shares else ()
-        commands: list[Command] = [("CACHE.GET", name, *(("LEASE", 0) if name in resting else options)) for name in names]
+        commands: list[Command] = [("CACHE.GET", name, *(("LEASE", 0) if name in resting else options), *DETAILS) for name in names]
         try:
-            for name, reply in zip(names, await self.ask_entries(commands)):
+            for name, reply in zip(names, await self.ask_entries(commands, shares)):
                 if isinstance(reply, Exception):
                     entries.append(await self.recover(name, reply, has_tags, sent))
                     continue
@@ -247,7 +266,7 @@ class Store:
                     # After "busy", the caller asks again, and can then get the lease.
                     entry = Entry("busy" if name in resting else reply[0].decode(), sent, token=reply[2])
                 else:
-                    entry = self.hit(sent, reply[1], reply[2], reply[0] == b"stale") or await self.discard(name)
+                    entry = self.hit(sent, reply[1], reply[2]) or await self.discard(name)
                 entries.append(entry.with_lease(*reply[3:]) if shares and len(reply) > 3 else entry)
         except BaseException as error:
             # A refused read of a single key has taken no lease.
@@ -264,13 +283,14 @@ class Store:
         sent = now()
         if sent < self.plain_until:
             return (await self.read_plain([name]))[0]
-        [reply] = await self.ask_entries([("CACHE.GET", name, "LEASE", 0)])
+        [reply] = await self.ask_entries([("CACHE.GET", name, "LEASE", 0, *DETAILS)])
         if is_unknown(reply):
             self.fall_back()
             return (await self.read_plain([name]))[0]
         if isinstance(reply, Exception):
             return Entry("miss", sent) if says(reply, *OTHER_FORMAT) else self.failed(reply)
-        return reply[0] != b"miss" and self.hit(sent, reply[1], None, reply[0] == b"stale") or Entry("miss", sent)
+        entry = reply[0] != b"miss" and self.hit(sent, reply[1], None) or Entry("miss", sent)
+        return Entry("down") if entry.tags and self.backlog.has_any_tag(entry.tags) else entry
 
     async def read_plain(self, names: Sequence[str]) -> list[Entry]:
         sent, entries = now(), []
@@ -284,32 +304,30 @@ class Store:
         return entries
 
     def encode(self, value: Any) -> bytes | None:
-        data = None if value is None else self.settings.codec.dumps(value)
-        if type(self.settings.codec) is Json and CHANGED not in self.warned and (part := changed_by_json(value)):
-            self.warn_once(CHANGED, part)
-        return data
+        return None if value is None else self.settings.codec.dumps(value)
 
     def decode(self, data: bytes | None) -> Any:
         return None if data is None else self.settings.codec.loads(data)
 
-    def hit(self, sent: float, data: Any, token: bytes | None, is_stale: bool = False) -> Entry | None:
-        """`data` is the value's part of a reply, with or without DETAILS."""
+    def hit(self, sent: float, data: Any, token: bytes | None) -> Entry | None:
+        """`data` is the value's part of a reply of CACHE.GET, or a plain value."""
         try:
-            fresh_until = math.inf
-            if type(data) is list:
-                fresh_ms, encoding, data = data
-                fresh_until, data = sent + fresh_ms / 1000, decompress(data) if encoding == b"lz4" else data
-            elif HAS_LZ4 and data and len(data) > LARGE:
-                self.wants_details = True
-            return Entry("hit", sent, data, token, None if data is None else self.settings.codec.loads(data), is_stale, fresh_until=fresh_until)
+            entry = Entry("hit", sent, data, token)
+            if type(data) is not list:
+                entry.tags = ()
+            else:
+                entry.data = decompress(data[2]) if data[1] == b"lz4" else data[2]
+                entry.is_stale, entry.fresh_until = not data[0], sent + data[0] / 1000
+                if len(data) > 3 or sent < self.untagged_until:
+                    entry.tags = [tag.decode(errors="replace") for tags in data[3:] for tag in tags]
+            if entry.data is not None:
+                entry.value = self.settings.codec.loads(entry.data)
+            return entry
         except Exception as error:  # noqa: BLE001 - a codec may raise anything
             self.warn("Replacing a value that cannot be decoded", error)
             return None
 
     async def recover(self, name: str, error: Exception, has_tags: bool, sent: float) -> Entry:
-        if says(error, "syntax error"):  # Larder 0.4 lacks SHARE.
-            self.unshared_until = now() + PROBE_INTERVAL
-            return Entry("busy")
         if self.is_outage(error):
             self.orphans.add(Orphan(name, None, sent))
         if is_unknown(error):
@@ -336,6 +354,11 @@ class Store:
         self.warn("The cache is unavailable, so reads go to the loader", error)
         return Entry("down")
 
+    def tags_to_store(self, own: Sequence[str], inherited: Iterable[str], entries: Iterable[Entry]) -> list[str]:
+        """A server without tags cannot have stored the tagged parts, so those lie elsewhere and are out of reach."""
+        has_tags = any(len(entry.token or b"") > UNTAGGED_TOKEN for entry in entries)
+        return list(dict.fromkeys([*own, *inherited])) if has_tags else list(own)
+
     def accepts_tags(self, tags: Sequence[str]) -> bool:
         if len(tags) > TAGS_MAX:
             self.warn_once("A value with more than %d tags is not cached. Give it fewer, broader tags.", TAGS_MAX)
@@ -361,11 +384,12 @@ class Store:
 
     async def put(self, name: str, value: Any, lifetime: Lifetime, tags: Sequence[str]) -> None:
         """Stores a value without a token, which ends the lease of any running load. If that fails, the old value is deleted."""
-        is_stored = False
+        is_stored, began = False, self.backlog.writes.begin(name)
         try:
             if (times := lifetime.of(value)) and self.accepts_tags(tags):
                 is_stored = await self.try_put(name, self.encode(value), *times, tags)
         finally:
+            self.backlog.writes.end(name, began, is_stored)
             if not is_stored:
                 await self.delete([name])
 
@@ -431,7 +455,7 @@ class Store:
                     self.warn("A lease was not extended", reply)
 
     async def delete(self, names: Sequence[str]) -> None:
-        for reply in await self.send([("DEL", name) for name in names], self.settings.timeout):
+        for reply in await self.send([("DEL", name) for name in names], self.settings.deletion_timeout):
             if isinstance(reply, Exception):
                 raise reply
 
@@ -441,33 +465,48 @@ class Store:
         await self.delete([f"{scope}\0tag:{name}" for name in names])
         # A load that begins during the first pass may read an entry that the pass has yet to delete.
         for start in 2 * list(range(0, len(tags), TAGS_MAX)):
-            if not await self.invalidate("TAGS", *tags[start : start + TAGS_MAX]):
+            if await self.invalidate("TAGS", *tags[start : start + TAGS_MAX]) is None:
                 raise TagsUnsupported(NO_TAGS)
 
-    async def delete_matching(self, pattern: str, socket_timeout: float = 0) -> None:
-        if await self.invalidate("MATCH", pattern, socket_timeout=socket_timeout):
-            return
-        names = []
+    async def delete_matching(self, pattern: str, socket_timeout: float = 0, spared: Collection[str] = (), keeps_shared: bool = False) -> int:
+        """Returns the number of deleted keys."""
+        # A pass over all keys may take the whole `timeout`, which only a server that answers is given.
+        [reply] = await self.send([("EXISTS", pattern)], self.settings.deletion_timeout)
+        if isinstance(reply, Exception) and self.is_outage(reply):
+            raise reply
+        if not spared and (count := await self.delete_on_server(pattern, socket_timeout, keeps_shared)) is not None:
+            return count
+        count, names, kept = 0, [], {it.encode() for it in spared}
         async for name in self.runtime.scan(pattern):
-            names.append(name)
+            if name not in kept and name not in spared:
+                names.append(name)
             if len(names) == 1000:
-                await self.delete(names)
-                names = []
-        await self.delete(names)
+                count, names = count + await self.delete_found(names, keeps_shared), []
+        return count + await self.delete_found(names, keeps_shared)
 
-    async def invalidate(self, *selection: str, socket_timeout: float = 0) -> bool:
-        """Returns False if the server lacks this kind of invalidation. A `socket_timeout` replaces that of the client."""
+    async def delete_on_server(self, pattern: str, socket_timeout: float, keeps_shared: bool) -> int | None:
+        """Returns None if the keys must be found by SCAN."""
+        return await self.invalidate("MATCH", pattern, socket_timeout=socket_timeout)
+
+    async def delete_found(self, names: list[str], keeps_shared: bool) -> int:
+        if keeps_shared:
+            # A region refuses this command on a shared key.
+            replies = await self.send([("CACHE.GET", name, "LEASE", 0) for name in names])
+            names = [name for name, reply in zip(names, replies) if not says(reply, SHARED)]
+        await self.delete(names)
+        return len(names)
+
+    async def invalidate(self, *selection: str, socket_timeout: float = 0) -> int | None:
+        """Returns the number of deleted keys, or None if the server lacks this kind of invalidation. A `socket_timeout` replaces that of the client."""
         deadline = now() + self.settings.timeout
         while True:
             try:
                 if socket_timeout:
-                    await ask_patiently(self.runtime.client, socket_timeout, "CACHE.INVALIDATE", *selection)
-                else:
-                    await self.runtime.send_to_any(("CACHE.INVALIDATE", *selection), deadline - now())
-                return True
+                    return int(await ask_patiently(self.runtime.client, socket_timeout, "CACHE.INVALIDATE", *selection))
+                return int(await self.runtime.send_to_any(("CACHE.INVALIDATE", *selection), self.settings.timeout))
             except self.errors as error:
                 if is_unknown(error) or says(error, "tags are off"):
-                    return False
+                    return None
                 if not self.is_pool_full(error) or now() >= deadline:
                     raise
             await self.runtime.sleep(POLL)

@@ -13,10 +13,10 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT
 from django.core.cache.backends.redis import RedisCache, RedisCacheClient
 from redis.exceptions import ResponseError
 
-from ._django_leases import Leases
+from ._django_leases import TIMEOUTS, Leases
 from ._django_redis import translate
-from ._django_values import END_LEASE, RUN, clear, delete_matching, is_value
-from ._loading import outer_loads
+from ._django_values import END_LEASE, RUN, is_value
+from ._parts import builders
 from ._store import Store, millis
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ def on_django_redis() -> Any:
 class LeaseAwareClient(RedisCacheClient):
     def _get_connection_pool_index(self, write: bool) -> int:
         # A loader must not build its value from a replica, which may have missed a deletion.
-        return int(super()._get_connection_pool_index(write or len(self._servers) > 1 and bool(outer_loads())))
+        return int(super()._get_connection_pool_index(write or len(self._servers) > 1 and bool(builders())))
 
     def _run(self, command: str, key: str, *arguments: Any) -> bool:
         return bool(self.get_client(key, write=True).eval(RUN, 1, key, command, *arguments))
@@ -102,12 +102,6 @@ class LeaseAwareClient(RedisCacheClient):
         seconds = int(self.get_client(key, write=True).eval(TIME_LEFT, 1, key))
         return None if seconds == -1 else max(0, seconds)
 
-    def delete_matching(self, pattern: str, count: int) -> int:
-        return delete_matching(self.get_client(write=True), pattern, count)
-
-    def clear(self, own_keys: str | None = None) -> bool:
-        return clear(self.get_client(write=True), own_keys)
-
 
 class Forgiving:
     """A client whose failures are misses, for the option IGNORE_EXCEPTIONS."""
@@ -135,21 +129,13 @@ class Connections:
         self.get_client: Callable[..., Any] = lambda write=True: client.get_client(write=write)
 
 
-class LarderCache(Leases, RedisCache, ABC):
-    """Takes the settings of Django's Redis back end or of django-redis, and its own options under `LARDER`."""
-
-    def __new__(cls, server: Any = None, params: dict[str, Any] | None = None) -> Any:
-        options = (params or {}).get("OPTIONS", {})
-        is_django_redis = site.configured and any(map(str.isupper, options) if options else [hasattr(site, "DJANGO_REDIS_CONNECTION_FACTORY")])
-        if cls is LarderCache and is_django_redis and not options.keys() & DJANGOS_OWN and on_django_redis():
-            # Python would call this class's `__init__` on the result if that were a real subclass, but not on a registered one.
-            return on_django_redis().OnDjangoRedis(server, params)
-        return super().__new__(cls)
+class OnDjango(RedisCache):
+    """Django's back end, with the options and the further methods of django-redis. `Leases` precedes it."""
 
     def __init__(self, server: str | list[str], params: dict[str, Any]) -> None:
         RedisCache.__init__(self, server, params)
         self._configure(server, params)
-        self._params, options = params, translate(self._options)
+        self._params, options = params, {**TIMEOUTS, **translate(self._options)}
         if self._options.keys() & {"max_connections", "pool_class"} and not any(map(str.isupper, self._options)):
             # Django applies such a limit to each thread.
             self._connections = LeaseAwareClient(self._servers, **options)
@@ -165,10 +151,12 @@ class LarderCache(Leases, RedisCache, ABC):
         source = self._connections if self._identity in clients else LeaseAwareClient(self._servers, **translate(self._options))
         return source.get_client(write=True), codec, getattr(codec, "compressor", None)
 
+    def _ignores_errors(self) -> bool:
+        return bool(self._options.get("IGNORE_EXCEPTIONS", site.configured and getattr(site, "DJANGO_REDIS_IGNORE_EXCEPTIONS", False)))
+
     @cached_property
     def _cache(self) -> Any:
-        ignores = self._options.get("IGNORE_EXCEPTIONS", site.configured and getattr(site, "DJANGO_REDIS_IGNORE_EXCEPTIONS", False))
-        return Forgiving(self._connections, self._store) if ignores else self._connections
+        return Forgiving(self._connections, self._store) if self._ignores_errors() else self._connections
 
     @cached_property
     def _extras(self) -> Any:
@@ -187,9 +175,6 @@ class LarderCache(Leases, RedisCache, ABC):
     @cached_property
     def client(self) -> Any:
         return self._extras.client if self._extras else Connections(self._connections)
-
-    def clear(self) -> Any:
-        return self._cache.clear(self._own_keys())
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
         return self._cache.add(self._name(key, version), value, self._seconds(timeout))
@@ -213,14 +198,21 @@ class LarderCache(Leases, RedisCache, ABC):
                     raise
         return self._by_django_redis("incr", key, delta, version, **options)
 
-    def delete_pattern(self, pattern: str, version: int | None = None, prefix: str | None = None, *, itersize: int | None = None) -> Any:
-        """Deletes the keys that match a glob pattern, and returns their number."""
-        return self._cache.delete_matching(self._pattern(pattern, version, prefix), itersize or 1000)
-
     def ttl(self, key: Any, version: int | None = None) -> Any:
         """Returns the seconds that are left: 0 for a missing key, and None for one that does not expire."""
         return self._cache.ttl(self.make_and_validate_key(key, version=version))
 
     def lock(self, key: Any, version: int | None = None, timeout: float | None = None, sleep: float = 0.1, **options: Any) -> Any:
-        """Returns redis-py's lock, which takes the further options."""
         return self.client.get_client().lock(self.make_and_validate_key(key, version=version), timeout, sleep, **options)
+
+
+class LarderCache(Leases, OnDjango, ABC):
+    """Takes the settings of Django's Redis back end or of django-redis, and its own options under `LARDER`."""
+
+    def __new__(cls, server: Any = None, params: dict[str, Any] | None = None) -> Any:
+        options = (params or {}).get("OPTIONS", {})
+        is_django_redis = site.configured and any(map(str.isupper, options) if options else [hasattr(site, "DJANGO_REDIS_CONNECTION_FACTORY")])
+        if cls is LarderCache and is_django_redis and not options.keys() & DJANGOS_OWN and on_django_redis():
+            # Python would call this class's `__init__` on the result if that were a real subclass, but not on a registered one.
+            return on_django_redis().OnDjangoRedis(server, params)
+        return super().__new__(cls)

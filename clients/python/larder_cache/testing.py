@@ -6,7 +6,7 @@ refresh a value early. They answer only the commands that the caches send.
 
 import asyncio
 import itertools
-import re
+import math
 import threading
 import time
 from dataclasses import dataclass
@@ -14,13 +14,12 @@ from typing import Any, Self
 
 from redis.exceptions import ResponseError
 
+from ._globs import compiled
 from ._lifetime import Seconds, seconds
 
 __all__ = ["AsyncMemoryClient", "MemoryClient"]
 
 DEFAULT_LEASE_MS = 10_000
-GLOB_PART = re.compile(rb"\\.|\[(?:\\.|[^\]])*\]?|.", re.DOTALL)
-GLOB_RANGE = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
 
 
 @dataclass(slots=True)
@@ -34,18 +33,6 @@ class Record:
     lease: bytes = b""
     leased_at: float = 0
     lease_until: float = 0
-
-
-def translate(part: bytes) -> bytes:
-    """Turns one part of a glob pattern into a regular expression."""
-    if not part.startswith(b"["):
-        return {b"*": b".*", b"?": b"."}.get(part) or re.escape(part[-1:])
-    is_negated, members = part.startswith(b"[^"), set[int]()
-    for escaped, first, last, single in GLOB_RANGE.findall(part[1 + is_negated :].removesuffix(b"]")):
-        ends = escaped + first + last + single
-        members.update(range(min(ends), max(ends) + 1))
-    matching = bytes(byte for byte in range(256) if (byte in members) != is_negated)
-    return b"[" + re.escape(matching) + b"]" if matching else b"(?!)"
 
 
 class Memory:
@@ -101,7 +88,10 @@ class Memory:
     def _get(self, key: bytes, words: list[bytes]) -> list[Any]:
         options, record, now = dict(zip(words[::2], words[1::2])), self._find(key) or Record(), self._now
         lease_ms, is_fresh = int(options.get(b"LEASE", DEFAULT_LEASE_MS)), now < record.fresh_until
+        value: Any
         state, value = (b"miss", None) if now >= record.until else (b"absent" if record.value is None else b"hit" if is_fresh else b"stale", record.value)
+        if state != b"miss" and b"DETAILS" in options:
+            value = [max(0, math.ceil(record.fresh_until - now)), b"plain", value, *([sorted(record.tags)] if b"WITHTAGS" in words else [])]
         if is_fresh or not lease_ms:
             return [state, value, None]
         if now >= record.lease_until:
@@ -147,8 +137,7 @@ class Memory:
             self._invalidated |= dict.fromkeys(words, next(self._numbers))
             keys = [key for key, record in self._records.items() if not record.tags.isdisjoint(words)]
         else:
-            pattern = re.compile(b"".join(map(translate, GLOB_PART.findall(words[0]))), re.DOTALL)
-            keys = list(filter(pattern.fullmatch, self._records))
+            keys = list(filter(compiled(words[0]).fullmatch, self._records))
         return sum(self._delete(key, []) for key in keys)
 
 

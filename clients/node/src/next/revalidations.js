@@ -19,6 +19,10 @@ const { millis, within } = require("../waiting.js");
 const EVERYTHING = "_larder_all";
 const BACKLOG_MAX = 10_000;
 const RETRY_MS = 500;
+/** For this long, the end of the process waits for the repetitions. */
+const LAST_TRY_MS = 5000;
+/** The clock of the build's machine may be this far ahead of the server's. */
+const SKEW_MS = 10_000;
 // The hash is bounded, so it may grow in a full cache. A revalidation must not be lost there.
 // Other regions get it by sharing the hash. If the hash has an `invalidate` prefix instead, they lose theirs, which is coarse but safe.
 const RECORD = `#!lua flags=allow-oom
@@ -108,8 +112,8 @@ class Revalidations {
     const { position, judge, further: [replaced] } = await this.#read(tags, [replacedField(key)]);
     const start = this.#start ?? position;
     if (`${replaced}`.endsWith(` ${build}`)) return { position, verdict: "expired" };
-    // After the loss of the hash, this instance cannot tell what was revalidated. A new one starts from the build, as Next.js's own cache does.
-    if (position.epoch !== start.epoch) return { position, verdict: "expired", afterLoss: judge(0) };
+    // The epoch begins with the second of the hash's creation. A hash that is younger than the build may lack some of its revalidations.
+    if (position.epoch !== start.epoch || parseInt(position.epoch) * 1000 > builtAt - SKEW_MS) return { position, verdict: "expired", afterLoss: judge(0) };
     // The clock of the build's machine may be ahead.
     return { position, verdict: judge(Math.min(builtAt * 1000, start.number)) };
   }
@@ -188,7 +192,12 @@ class Revalidations {
   }
 
   async #catchUp() {
-    atExit(this, { report: () => this.store.warnOnce("lost", "Failed revalidations are lost, so other instances serve their entries until those are due. Revalidate them again.") });
+    atExit(this, {
+      lastTry: async () => {
+        for (const end = clock() + LAST_TRY_MS; this.isBehind && clock() < end; ) await sleep(RETRY_MS / 10);
+      },
+      report: () => this.store.warnOnce("lost", "Failed revalidations are lost, so other instances serve their entries until those are due. Revalidate them again."),
+    });
     for (this.isBehind = true; this.#backlog.size; ) {
       await sleep(RETRY_MS, null, { ref: false });
       const tags = this.#backlog;

@@ -10,10 +10,10 @@ from django.template.base import Token
 from django.templatetags.cache import do_cache
 
 from .._django_leases import Leases
+from .._django_values import FOREVER
 from .._loading import Call
 from .._runtime import finish
 
-FOREVER = 10 * 365 * 86_400
 register = Library()
 
 

@@ -1,0 +1,80 @@
+"""What the caches know of Django, Flask and uvicorn. A framework that the application has not imported is not imported here."""
+
+import functools
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from contextvars import Context, copy_context
+from typing import Any
+
+from ._commits import after_django, after_sqlalchemy
+
+# With these variables, a refresh would be part of its caller's load, or would use the thread of its caller's request.
+CALLERS_OWN = {"larder_cache.load", "larder_cache.parts", "thread_sensitive_context", "deadlock_context"}
+
+
+def django_connections() -> Any:
+    db = sys.modules.get("django.db")
+    return db.connections if db and sys.modules["django.conf"].settings.configured else None
+
+
+def flask_app() -> Any:
+    flask = sys.modules.get("flask")
+    return flask.current_app._get_current_object() if flask and flask.has_app_context() else None
+
+
+def open_transactions() -> Sequence[Callable[[Callable[[], None]], None]]:
+    """Returns a function for each transaction of this thread, which runs some work when that transaction has ended."""
+    connections = django_connections()
+    opened = [it for it in connections.all(initialized_only=True) if it.connection] if connections else []
+    found = [functools.partial(after_django, it) for it in opened if it.in_atomic_block or not it.autocommit]
+    extension = (app := flask_app()) and app.extensions.get("sqlalchemy")
+    if extension and extension.session.registry.has() and (session := extension.session()).in_transaction():
+        found.append(functools.partial(after_sqlalchemy, session))
+    return found
+
+
+def refresh_context() -> Context:
+    """The loader keeps the caller's other context variables, such as its tenant or trace."""
+    context = Context()
+    for variable, value in copy_context().items():
+        if variable.name not in CALLERS_OWN:
+            context.run(variable.set, value)
+    return context
+
+
+@asynccontextmanager
+async def as_request(hook: Callable[[], Any] | None, is_async: bool) -> AsyncIterator[None]:
+    """Gives a loader in the background what a request of its framework has, and releases that afterwards."""
+    async with AsyncExitStack() as stack:
+        if (connections := django_connections()) and is_async:
+            sync = sys.modules["asgiref.sync"]
+            # Behind a synchronous middleware, this is the thread of the caller's request.
+            sync.AsyncToSync.executors.current = None
+            await stack.enter_async_context(sync.ThreadSensitiveContext())
+            stack.push_async_callback(sync.sync_to_async(connections.close_all))
+        elif connections:
+            stack.callback(connections.close_all)
+        if app := flask_app():
+            stack.enter_context(app.app_context())
+        if hook and hasattr(manager := hook(), "__aenter__") and is_async:
+            await stack.enter_async_context(manager)
+        elif hook:
+            stack.enter_context(manager)
+        yield
+
+
+def after_uvicorn(work: Callable[[], Awaitable[None]]) -> None:
+    """After its shutdown, uvicorn ends the process by the signal that it has received, so neither `atexit` nor a task gets a turn."""
+    server = getattr(sys.modules.get("uvicorn.server"), "Server", None)
+    if not server or hasattr(server, "_larder_shutdown"):
+        return
+    server._larder_shutdown = server.shutdown
+
+    async def shutdown(self: Any, *args: Any, **options: Any) -> None:
+        try:
+            await self._larder_shutdown(*args, **options)
+        finally:
+            await work()
+
+    server.shutdown = shutdown

@@ -1,0 +1,44 @@
+"""Collects the tags of a value or a page while it is being built, so that it inherits those of the cached values that it reads."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+
+
+class Parts:
+    """`own` tags get the scope of their cache. `inherited` ones have that of the part's."""
+
+    def __init__(self, own: Iterable[str]) -> None:
+        self.own, self.inherited = list(own), set[str]()
+        self.is_open = False
+
+    @contextmanager
+    def collecting(self) -> Iterator[None]:
+        self.is_open, context = True, stack.set((self, *builders()))
+        try:
+            yield
+        finally:
+            # A task that a loader has started keeps the context.
+            self.is_open = False
+            stack.reset(context)
+
+
+stack: ContextVar[tuple[Parts, ...]] = ContextVar("larder_cache.parts", default=())
+
+
+def builders() -> tuple[Parts, ...]:
+    """The running loads and renders on whose behalf this code runs, innermost first."""
+    parts = stack.get()
+    return parts and tuple(it for it in parts if it.is_open)
+
+
+def bequeath(tags: Iterable[str]) -> None:
+    for parts in builders():
+        parts.inherited.update(tags)
+
+
+def add_tags(*tags: str) -> None:
+    """Adds tags to what the running loader or cached view returns."""
+    if not (running := builders()):
+        raise RuntimeError("add_tags must be called by a loader, in its own thread or task")
+    running[0].own.extend(tags)

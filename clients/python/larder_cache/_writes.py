@@ -1,0 +1,94 @@
+"""Remembers the keys that a repeated deletion must spare: those that this process has written since, and its locks."""
+
+import math
+import threading
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+from weakref import WeakSet
+
+from ._globs import matching
+from ._runtime import now
+
+T = TypeVar("T")
+WRITES_MAX = 100_000
+LOCKS_MAX = 20_000
+
+
+class Since:
+    """The time of a deletion that will be repeated. Writes are recorded only while such an object lives."""
+
+    def __init__(self) -> None:
+        self.time = now()
+
+
+def remember(times: OrderedDict[str, float], name: str, time: float, limit: int) -> None:
+    times[name] = time
+    times.move_to_end(name)
+    if len(times) > limit:
+        times.popitem(last=False)
+
+
+class Writes:
+    def __init__(self) -> None:
+        self.deletions: WeakSet[Since] = WeakSet()
+        # When the last successful write of each key began.
+        self.written: OrderedDict[str, float] = OrderedDict()
+        self.locks: OrderedDict[str, float] = OrderedDict()
+        self.reset()
+
+    def reset(self) -> None:
+        self.lock = threading.Lock()
+        self.running: Counter[str] = Counter()
+
+    def since(self) -> Since:
+        with self.lock:
+            self.deletions.add(since := Since())
+        return since
+
+    def begin(self, name: str) -> float:
+        with self.lock:
+            self.running[name] += 1
+        return now()
+
+    def end(self, name: str, began: float, is_written: bool) -> None:
+        with self.lock:
+            self.running[name] -= 1
+            if self.running[name] <= 0:
+                del self.running[name]
+            if not self.deletions:
+                self.written.clear()
+            elif is_written:
+                remember(self.written, name, began, WRITES_MAX)
+
+    def record(self, name: str, write: Callable[[], T], is_lock: bool) -> T:
+        """Runs a write whose result tells whether it has succeeded."""
+        began, result = self.begin(name), None
+        try:
+            result = write()
+            if result and is_lock:
+                self.take_lock(name)
+            return result
+        finally:
+            self.end(name, began, bool(result))
+
+    def take_lock(self, name: str) -> None:
+        with self.lock:
+            remember(self.locks, name, now(), LOCKS_MAX)
+
+    def release_locks(self, names: Sequence[str]) -> None:
+        with self.lock:
+            for name in names:
+                self.locks.pop(name, None)
+
+    def locks_under(self, pattern: str) -> list[str]:
+        with self.lock:
+            return matching(pattern, self.locks)
+
+    def spares(self, name: str, since: Since) -> bool:
+        return name in self.locks or self.written.get(name, -math.inf) > since.time
+
+    def spared_by(self, pattern: str, since: Since) -> set[str]:
+        with self.lock:
+            names = [*self.locks, *self.running, *(name for name, time in self.written.items() if time > since.time)]
+        return set(matching(pattern, names))
