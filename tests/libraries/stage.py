@@ -16,6 +16,7 @@ from functools import cache
 from pathlib import Path
 
 import redis
+from larder_cache import _options
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -25,6 +26,8 @@ LANGUAGES = [*LIBRARIES, "rust"]
 # These workers use the libraries' clients in memory, and ignore the port.
 DOUBLES = ["threads-memory", "asyncio-memory", "node-memory"]
 WITH_DOUBLES = [*LIBRARIES, *DOUBLES]
+# A busy machine must not look like an outage to the caches of this process.
+DEFAULT_REQUEST_TIMEOUT, _options.REQUEST_TIMEOUT = _options.REQUEST_TIMEOUT, PATIENCE
 cleanup = ExitStack()
 atexit.register(cleanup.close)
 names = (f"c{number}" for number in itertools.count())

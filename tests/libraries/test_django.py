@@ -48,7 +48,7 @@ def url(port: int = 0) -> str:
 
 def setUpModule() -> None:
     server().ask("ACL", "SETUSER", "site", "on", ">site", "~site:*", "+@all", "-@dangerous", "+info", "+role")
-    backend = {"BACKEND": "larder_cache.django.LarderCache", "LOCATION": url(), "KEY_PREFIX": "site", "LARDER": {"request_timeout": 30}}
+    backend = {"BACKEND": "larder_cache.django.LarderCache", "LOCATION": url(), "KEY_PREFIX": "site"}
     write_django_app(place := folder())
     sys.path.append(str(place))
     loader = ("django.template.loaders.locmem.Loader", {"product.html": "{{ product.price }}"})

@@ -115,8 +115,10 @@ class GetAndSet(unittest.TestCase):
         for kind, other in zip(LIBRARIES, LIBRARIES[::-1]):
             writer = worker(kind).open(port=own.port, compress_above=100)
             writer.tell(f'set k "{text}" t')
+            # A reader without the option may ask for compressed values only once it has seen a large one.
             reader = worker(other).open(writer.name, own.port)
             assert sent_for(writer, "read k") < len(text) / 10
+            reader.tell("read k", text)
             assert sent_for(reader, "read k") < len(text) / 10
             assert own.ask("CACHE.GET", f"{writer.name}:k")[1] == f'"{text}"'.encode()
             own.client.setrange(f"{writer.name}:k", own.client.strlen(f"{writer.name}:k"), "damage")

@@ -22,6 +22,7 @@ from larder_cache import Cache, CacheError, TypedJson, add_tags
 from larder_cache._codecs import DefaultCodec
 from larder_cache.testing import MemoryClient
 from stage import (
+    DEFAULT_REQUEST_TIMEOUT,
     LIBRARIES,
     PATIENCE,
     WITH_DOUBLES,
@@ -69,7 +70,7 @@ def has_any(value, leaves):
 class Values(unittest.TestCase):
     def test_seeded_values_are_unchanged_or_a_miss_in_each_language(self):
         """Each worker stores what it has read under another key, so every language writes and reads each value that it can represent."""
-        draw, cache = random.Random(1), Cache(server().client, name := next(names), request_timeout=PATIENCE)
+        draw, cache = random.Random(1), Cache(server().client, name := next(names))
         node, rust = worker("ioredis").open(name), worker("rust").open(name)
         for leaves in [PLAIN, PLAIN + SHARED, PLAIN + SHARED + PYTHONS_OWN] * 40:
             value = [nested(draw, leaves, leaves is PLAIN, 3)]
@@ -156,9 +157,14 @@ class Lifetimes(unittest.TestCase):
     def test_an_early_refresh_that_fails_after_the_ttl_serves_nothing(self):
         class Early(MemoryClient):
             def execute_command(self, *words, **options):
-                return [b"hit", [1, b"plain", b"1"], b"0" * 32] if words[0] == "CACHE.GET" else super().execute_command(*words, **options)
+                reply = super().execute_command(*words, **options)
+                return [*reply[:2], b"0" * 32] if words == ("CACHE.GET", "c:k") else reply
 
-        self.assertRaises(KeyError, Cache(Early(), "c").get_or_load, "k", lambda key: time.sleep(0.01) or {}[key], ttl=600)
+        cache = Cache(client := Early(), "c", refresh_pause=0)
+        cache.set("k", 1, ttl=600)
+        with self.assertLogs("larder_cache"):
+            assert cache.get_or_load("k", {}.__getitem__, ttl=600) == 1
+        self.assertRaises(KeyError, cache.get_or_load, "k", lambda key: client.advance(600) or {}[key], ttl=600)
 
 
 class Templates(unittest.TestCase):
@@ -191,7 +197,7 @@ class Tags(unittest.TestCase):
     def test_an_outer_value_inherits_them_in_its_local_copy_and_while_their_invalidation_is_queued(self):
         user, rows = User(), [1]
         client = redis.Redis(port=server().port, **user.login)
-        parts, pages = (Cache(client, next(names), local_ttl=600, request_timeout=PATIENCE) for _ in range(2))
+        parts, pages = (Cache(client, next(names), local_ttl=600) for _ in range(2))
 
         def part(_):
             return parts.get_or_load("k", lambda _: add_tags("t") or rows[-1], ttl=600)
@@ -229,6 +235,7 @@ class Outages(unittest.TestCase):
 
     def test_a_frozen_server_holds_no_call_whatever_the_clients_timeouts_and_retries_are(self):
         """Each client would by itself wait for longer than the test does."""
+        assert DEFAULT_REQUEST_TIMEOUT == 2
         first, slow = cluster(), {"socket_timeout": 10 * PATIENCE, "socket_connect_timeout": 10 * PATIENCE}
         clients = [
             *(kind("127.0.0.1", first.port, **slow) for kind in [redis.Redis, valkey.Valkey, redis.RedisCluster, valkey.ValkeyCluster]),
@@ -244,7 +251,7 @@ class Outages(unittest.TestCase):
             cache._engine.store.backlog.groups.clear()
             outcomes.append("k")
 
-        threads = [threading.Thread(target=use, args=[Cache(it, "{b}" + next(names), request_timeout=0.02)], daemon=True) for it in clients]
+        threads = [threading.Thread(target=use, args=[Cache(it, "{b}" + next(names), request_timeout=DEFAULT_REQUEST_TIMEOUT / 100)], daemon=True) for it in clients]
         try:
             for node in first.primaries:
                 node.process.send_signal(signal.SIGSTOP)

@@ -17,7 +17,7 @@ from stage import PATIENCE, names, reserve_port, server, until
 
 
 def backend(prefix, port=None):
-    options = {"OPTIONS": {"socket_timeout": PATIENCE}, "LARDER": {"timeout": PATIENCE, "max_wait": PATIENCE, "request_timeout": PATIENCE, "lease": 600}}
+    options = {"OPTIONS": {"socket_timeout": PATIENCE}, "LARDER": {"timeout": PATIENCE, "max_wait": PATIENCE, "lease": 600}}
     return LarderCache(f"redis://127.0.0.1:{port or server().port}", {"KEY_PREFIX": prefix, **options})
 
 
@@ -100,7 +100,7 @@ class Cancellation(unittest.IsolatedAsyncioTestCase):
 
     async def call(self, counter: str) -> asyncio.Task[object]:
         """Returns a new call once it has increased the counter."""
-        before, task = self.cache.stats()[counter], asyncio.create_task(self.cache.get_or_load("k", self.load, ttl=600))
+        before, task = self.cache.stats()[counter], asyncio.create_task(self.cache.get_or_load("k", self.load, ttl=600, stale=600))
         await asyncio.to_thread(until, lambda: self.cache.stats()[counter] > before)
         return task
 
@@ -122,7 +122,7 @@ class Cancellation(unittest.IsolatedAsyncioTestCase):
         """On Python 3.11, redis-py can swallow one while it sends."""
         for steps in range(20):
             self.open()
-            task = asyncio.create_task(self.cache.get_or_load("k", self.load, ttl=600))
+            task = asyncio.create_task(self.cache.get_or_load("k", self.load, ttl=600, stale=600))
             for _ in range(steps):
                 await asyncio.sleep(0)
             task.cancel()

@@ -18,7 +18,7 @@ from redis.exceptions import NoPermissionError, ResponseError
 
 from ._globs import escaped
 from ._runtime import Command, now
-from ._store import DETAILS, ENTRY_MAGIC, Entry, Store, is_unknown, millis, says
+from ._store import ENTRY_MAGIC, Entry, Store, is_unknown, millis, says
 
 FOREVER = 10 * 365 * 86_400
 # The start of a page's stamp. Other back ends unpickle it as None, and ignore the bytes that follow.
@@ -50,7 +50,7 @@ class PlainValues(Store):
 
     async def take_lease(self, name: str, shares: bool) -> Entry:
         sent = now()
-        [reply] = await self.ask_entries([("CACHE.GET", name, *self.read_options(shares), *DETAILS)], shares)
+        [reply] = await self.ask_entries([("CACHE.GET", name, *self.read_options(shares))], shares)
         if is_unknown(reply):
             self.fall_back()
             return Entry("miss", sent)
@@ -59,7 +59,7 @@ class PlainValues(Store):
         if isinstance(reply, Exception):
             return await self.recover(name, reply, False, sent)
         state, value, token, *lease = reply
-        entry = Entry(state.decode(), sent, token=token) if state in (b"miss", b"busy") else self.hit(sent, value, token)
+        entry = Entry(state.decode(), sent, token=token) if state in (b"miss", b"busy") else self.hit(sent, value, token, state)
         if not entry:
             return await self.discard(name)
         return entry.with_lease(*lease) if lease else entry

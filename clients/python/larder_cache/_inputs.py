@@ -91,8 +91,10 @@ class Inputs:
     def has_hidden_login(self) -> bool:
         """Whether the view has logged a user in by something that the next look-up will not compare."""
         user = identity(getattr(self.request, "user", None), getattr(self.request, "auth", None))
-        by_session = "session" in self.used() and getattr(self.request, "_cached_user", None) == getattr(self.request, "user", None)
-        return user not in (self.user, NOBODY) and not by_session and not (AUTHORIZATION in self.read and self.value(AUTHORIZATION))
+        if user in (self.user, NOBODY) or AUTHORIZATION in self.read and self.value(AUTHORIZATION):
+            return False
+        # Django notes the user that it has loaded from the session.
+        return "session" not in self.used() or getattr(self.request, "_cached_user", None) != self.request.user
 
     def value(self, name: str) -> Any:
         """The inputs that are no headers are never None, which an earlier release would take for an absent header and so for a match."""

@@ -74,7 +74,7 @@ class Load:
                 raise CacheTimeout(TOO_LATE)
             return loaded
         except Exception as error:
-            if self.call.is_warming or not all(map(self.outlasts_failure, self.entries.values())):
+            if self.call.is_warming or not await self.has_cached_values():
                 raise
             self.store.warn("A refresh failed, so the cached value is served", error)
             return self.entries
@@ -82,9 +82,12 @@ class Load:
             # A load that outlives its caller may fail only because that caller's connections are closed.
             self.shares_error = False
 
-    def outlasts_failure(self, entry: Entry) -> bool:
-        """The TTL may have ended during an early refresh."""
-        return entry.state == "hit" and (self.call.lifetime.stale > 0 or now() < entry.fresh_until)
+    async def has_cached_values(self) -> bool:
+        if any(entry.state != "hit" for entry in self.entries.values()):
+            return False
+        # The TTL may have ended during an early refresh.
+        entries = [] if self.call.lifetime.stale else [await self.store.peek(name) for name in self.entries]
+        return all(entry.state == "hit" and not entry.is_stale for entry in entries)
 
     def cancel_unless_wanted(self) -> None:
         """A load that nobody waits for would only hold its database connection. A refresh goes on, for `max_load_time`."""

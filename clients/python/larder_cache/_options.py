@@ -1,5 +1,6 @@
 """Options and errors."""
 
+import math
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -92,7 +93,7 @@ def settings_for(**options: Any) -> Settings:
     if "timeout" in options:
         # The deadline must leave time for both waits and a load.
         options.setdefault("max_wait", min(MAX_WAIT, options["timeout"] / 3))
-        options["request_timeout"] = min(options.get("request_timeout", REQUEST_TIMEOUT), options["timeout"])
     elif "max_wait" in options:
         options["timeout"] = max(30, min(3 * options["max_wait"], 86_400))
+    options["request_timeout"] = min(options.get("request_timeout", REQUEST_TIMEOUT), options.get("timeout", math.inf))
     return Settings(**options)

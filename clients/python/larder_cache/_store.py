@@ -28,6 +28,8 @@ SERVER_LEASE = 10
 RESTS_MAX = 10_000
 # A token of this length has no position in the server's log of tags, so it cannot store any.
 UNTAGGED_TOKEN = 16
+# After a value of this size, a cache asks for compressed values, which another process may have stored.
+LARGE = 16 << 10
 LZ4_EXPANSION_MAX = 256
 HAS_LZ4 = find_spec("lz4") is not None
 DETAILS = ("DETAILS", "LZ4" if HAS_LZ4 else "PLAIN")
@@ -122,6 +124,8 @@ class Store:
         self.failures = 0
         self.paused_until = self.plain_until = self.untagged_until = self.quiet_until = -math.inf
         self.compress_above = None if is_in_memory(runtime.client) else settings.compress_above
+        # The details cost a hit a tenth more, so a cache asks for them only once it has a use for them.
+        self.wants_details = self.compress_above is not None or bool(settings.local_ttl)
         self.backlog = backlog_of(runtime.client)
         # Until these times, a key whose refresh has failed is not refreshed again.
         self.rests: dict[str, float] = {}
@@ -221,16 +225,24 @@ class Store:
 
     async def ask_entries(self, commands: list[Command], shares: bool = False) -> list[Any]:
         """Sends CACHE.GET. The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process."""
-        if (shares or builders() or self.settings.local_ttl or self.backlog.groups) and now() >= self.untagged_until:
-            replies = await self.send([(*it, "WITHTAGS") for it in commands])
-            if refused := [at for at, reply in enumerate(replies) if says(reply, "syntax error")]:
+        wants_tags = shares or builders() or self.settings.local_ttl or self.backlog.groups
+        if wants_tags and now() >= self.untagged_until:
+            replies = await self.send([(*it, *DETAILS, "WITHTAGS") for it in commands])
+            if again := [at for at, reply in enumerate(replies) if says(reply, "syntax error")]:
                 self.untagged_until = now() + PROBE_INTERVAL
                 if builders():
                     self.warn_once(NO_INHERITANCE)
-                for at, reply in zip(refused, await self.send([commands[at] for at in refused])):
-                    replies[at] = reply
-            return replies
-        return await self.send(commands)
+        elif self.wants_details:
+            return await self.send([(*it, *DETAILS) for it in commands])
+        else:
+            replies = await self.send(commands)
+            # Only the details tell whether the record of an absent value is stale.
+            again = [at for at, reply in enumerate(replies) if type(reply) is list and reply[0] == b"absent" and not reply[2]]
+        if again:
+            self.wants_details = True
+            for at, reply in zip(again, await self.send([(*commands[at], *DETAILS) for at in again])):
+                replies[at] = reply
+        return replies
 
     async def read(self, names: Sequence[str], has_tags: bool, shares: bool = False, takes_stale: bool = True) -> list[Entry]:
         """With `shares`, an entry also describes another caller's lease."""
@@ -256,7 +268,7 @@ class Store:
         entries, options = [], self.read_options(True) if shares else self.lease
         # Taking a lease only to release it would turn each read of a resting key into two writes.
         resting = set(filter(self.is_resting, names)) if self.rests and not shares else ()
-        commands: list[Command] = [("CACHE.GET", name, *(("LEASE", 0) if name in resting else options), *DETAILS) for name in names]
+        commands: list[Command] = [("CACHE.GET", name, *(("LEASE", 0) if name in resting else options)) for name in names]
         try:
             for name, reply in zip(names, await self.ask_entries(commands, shares)):
                 if isinstance(reply, Exception):
@@ -266,7 +278,7 @@ class Store:
                     # After "busy", the caller asks again, and can then get the lease.
                     entry = Entry("busy" if name in resting else reply[0].decode(), sent, token=reply[2])
                 else:
-                    entry = self.hit(sent, reply[1], reply[2]) or await self.discard(name)
+                    entry = self.hit(sent, reply[1], reply[2], reply[0]) or await self.discard(name)
                 entries.append(entry.with_lease(*reply[3:]) if shares and len(reply) > 3 else entry)
         except BaseException as error:
             # A refused read of a single key has taken no lease.
@@ -283,13 +295,13 @@ class Store:
         sent = now()
         if sent < self.plain_until:
             return (await self.read_plain([name]))[0]
-        [reply] = await self.ask_entries([("CACHE.GET", name, "LEASE", 0, *DETAILS)])
+        [reply] = await self.ask_entries([("CACHE.GET", name, "LEASE", 0)])
         if is_unknown(reply):
             self.fall_back()
             return (await self.read_plain([name]))[0]
         if isinstance(reply, Exception):
             return Entry("miss", sent) if says(reply, *OTHER_FORMAT) else self.failed(reply)
-        entry = reply[0] != b"miss" and self.hit(sent, reply[1], None) or Entry("miss", sent)
+        entry = reply[0] != b"miss" and self.hit(sent, reply[1], None, reply[0]) or Entry("miss", sent)
         return Entry("down") if entry.tags and self.backlog.has_any_tag(entry.tags) else entry
 
     async def read_plain(self, names: Sequence[str]) -> list[Entry]:
@@ -309,17 +321,19 @@ class Store:
     def decode(self, data: bytes | None) -> Any:
         return None if data is None else self.settings.codec.loads(data)
 
-    def hit(self, sent: float, data: Any, token: bytes | None) -> Entry | None:
-        """`data` is the value's part of a reply of CACHE.GET, or a plain value."""
+    def hit(self, sent: float, data: Any, token: bytes | None, state: bytes | None = None) -> Entry | None:
+        """`data` and `state` are parts of a reply of CACHE.GET. A plain value has no state."""
         try:
-            entry = Entry("hit", sent, data, token)
-            if type(data) is not list:
+            entry = Entry("hit", sent, data, token, None, state is not None and state != b"hit")
+            if state is None or sent < self.untagged_until:
                 entry.tags = ()
-            else:
+            if type(data) is list:
                 entry.data = decompress(data[2]) if data[1] == b"lz4" else data[2]
                 entry.is_stale, entry.fresh_until = not data[0], sent + data[0] / 1000
-                if len(data) > 3 or sent < self.untagged_until:
-                    entry.tags = [tag.decode(errors="replace") for tags in data[3:] for tag in tags]
+                if len(data) > 3:
+                    entry.tags = [tag.decode(errors="replace") for tag in data[3]]
+            elif HAS_LZ4 and data and len(data) > LARGE:
+                self.wants_details = True
             if entry.data is not None:
                 entry.value = self.settings.codec.loads(entry.data)
             return entry
