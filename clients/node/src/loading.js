@@ -80,15 +80,17 @@ class Load {
     } catch (error) {
       // A load that outlives its caller may fail only because that caller's connections are closed.
       this.#sharesError = false;
-      if (this.call.isWarming || this.call.signal?.aborted || !this.items.every(({ entry }) => this.#outlastsFailure(entry))) throw error;
+      if (this.call.isWarming || this.call.signal?.aborted || !(await this.#hasCachedValues())) throw error;
       this.parts.store.warn("A refresh failed, so the cached value is served", error);
       return this.items;
     }
   }
 
-  /** The TTL may have ended during an early refresh. @param {Item["entry"]} entry */
-  #outlastsFailure({ state, freshUntil = Infinity }) {
-    return state === "hit" && (Boolean(this.call.stale) || now() < freshUntil);
+  async #hasCachedValues() {
+    if (this.items.some(({ entry }) => entry.state !== "hit")) return false;
+    // The TTL may have ended during an early refresh.
+    const entries = this.call.stale ? [] : await Promise.all(this.items.map(({ name }) => this.parts.store.peek(name, false)));
+    return entries.every(({ state, isStale }) => state === "hit" && !isStale);
   }
 
   /** Runs a refresh for which no caller waits. It is no part of an outer load, and is aborted after `maxLoadTime`. */

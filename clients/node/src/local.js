@@ -19,7 +19,7 @@ function noteInvalidated(tags) {
 }
 
 /** @param {{validAt: number, tags: string[]}} copy */
-const hasChangedTag = ({ validAt, tags }) => validAt <= tagChanges.last && tags.some((tag) => validAt <= (tagChanges.each.get(tag) ?? tagChanges.all));
+const hasChangedTag = ({ validAt, tags }) => tags.some((tag) => validAt <= (tagChanges.each.get(tag) ?? tagChanges.all));
 
 class Local {
   /** The least recently used comes first. @type {Map<string, {validAt: number, freshUntil: number, data: Buffer | null, tags: string[]}>} */
@@ -74,7 +74,7 @@ class Local {
     this.#entries.delete(name);
     if (!entry || now() >= Math.min(entry.validAt + Math.min(this.ttl, ttl), entry.freshUntil) || !this.#isCurrent()) return undefined;
     // No notice comes for an invalidation that has failed.
-    if (entry.validAt <= this.store.backlog.grownAt || hasChangedTag(entry)) return undefined;
+    if (entry.validAt <= this.store.backlog.grownAt || (entry.validAt <= tagChanges.last && hasChangedTag(entry))) return undefined;
     this.#entries.set(name, entry);
     return entry;
   }

@@ -35,6 +35,8 @@ const SERVER_LEASE = 10;
 const RESTS_MAX = 10_000;
 /** A token of this length has no position in the server's log of tags, so it cannot store any. */
 const UNTAGGED_TOKEN = 16;
+/** After a value of this size, a cache asks for compressed values, which another process may have stored. */
+const LARGE = 16 << 10;
 const UNKNOWN = /unknown command|unsupported command|command called from script/;
 // CACHE.SET has no option for this. Byte 3 of an entry tells the server and the Rust client that its value is an LZ4 block.
 const SET_COMPRESSED = `
@@ -82,6 +84,8 @@ class Store {
   #plainUntil = 0;
   #quietUntil = 0;
   #untaggedUntil = 0;
+  /** The details cost a hit a tenth more, so a cache asks for them only once it has a use for them. */
+  #wantsDetails;
   /** Until these times, a key whose refresh has failed is not refreshed again. The earliest comes first. @type {Map<string, number>} */
   #rests = new Map();
   #warned = new Set();
@@ -91,6 +95,7 @@ class Store {
   /** @param {import("./driver.js").Driver} driver @param {import("./settings.js").Settings} settings */
   constructor(driver, settings, backlog = new Backlog()) {
     this.backlog = backlog;
+    this.#wantsDetails = settings.compressAbove < Infinity || settings.localTtl > 0;
     this.#driver = driver;
     this.#settings = settings;
     this.#orphans = new Orphans((...words) => this.#send(...words), settings.lease);
@@ -169,15 +174,23 @@ class Store {
    * @param {string} name @param {string[]} options
    */
   #askEntry(name, options, shares = false) {
-    const words = ["CACHE.GET", name, ...options, "DETAILS", "LZ4"];
     const isNested = outerLoads().length > 0;
-    if (!(shares || isNested || this.#settings.localTtl || !this.backlog.isEmpty) || now() < this.#untaggedUntil) return this.#driver.send(words, name);
+    const wantsTags = (shares || isNested || this.#settings.localTtl || !this.backlog.isEmpty) && now() >= this.#untaggedUntil;
+    const words = ["CACHE.GET", name, ...options];
+    if (wantsTags || this.#wantsDetails) words.push("DETAILS", "LZ4");
+    if (!wantsTags) return this.#driver.send(words, name);
     return this.#driver.send([...words, "WITHTAGS"], name).catch((error) => {
       if (!/syntax error/.test(`${error}`)) throw error;
       this.#untaggedUntil = now() + PROBE_INTERVAL;
       if (isNested) this.warnOnce("inheritance", "The server is older than 0.8, so an outer value inherits only the tags that its parts' calls name.");
       return this.#driver.send(words, name);
     });
+  }
+
+  /** Only the details tell whether the record of an absent value is stale. With a token, it counts as stale. @param {any[]} reply */
+  #lacksDetails([state, data, token]) {
+    if (data || token || `${state}` !== "absent") return false;
+    return (this.#wantsDetails = true);
   }
 
   /** @param {string} what @param {unknown} error */
@@ -234,8 +247,8 @@ class Store {
    * With `shares`, the entry also describes another caller's lease.
    * @param {string} name @param {Reader} reader @returns {Promise<Entry>}
    */
-  async read(name, { tags, stale }, shares = false) {
-    const hasTags = tags.length > 0;
+  async read(name, reader, shares = false) {
+    const hasTags = reader.tags.length > 0;
     const sent = now();
     if (this.#bypasses(name) || this.#isPaused()) return empty("down");
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
@@ -245,13 +258,15 @@ class Store {
       const options = !shares && this.isResting(name) ? ["LEASE", "0"] : [...this.#lease];
       if (shares) options.push("SHARE", "0");
       request = this.#askEntry(name, options, shares);
-      const [, data, token, ageMs, id] = await within(request, this.#settings.requestTimeout);
+      const reply = await within(request, this.#settings.requestTimeout);
+      if (this.#lacksDetails(reply)) return this.read(name, reader, shares);
+      const [state, data, token, ageMs, id] = reply;
       this.#failures = 0;
-      const entry = !data ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token);
+      const entry = !data && `${state}` !== "absent" ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token, state);
       if (!entry) return this.#discard(name);
       if (id) entry.lease = { id: `${id}`, began: now() - ageMs / 1000 };
       if (this.#isOutdated(entry)) return this.release(name, entry).then(() => empty("down"));
-      return entry.isStale && !stale ? withoutValue(entry, shares) : entry;
+      return entry.isStale && !reader.stale ? withoutValue(entry, shares) : entry;
     } catch (error) {
       // A late or lost reply may have a lease that nobody will use.
       request?.then(
@@ -270,9 +285,11 @@ class Store {
     if (this.#bypasses(name) || this.#isPaused()) return empty("down");
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
     try {
-      const [state, data] = await within(this.#askEntry(name, ["LEASE", "0"]), this.#settings.requestTimeout);
+      const reply = await within(this.#askEntry(name, ["LEASE", "0"]), this.#settings.requestTimeout);
+      if (this.#lacksDetails(reply)) return this.peek(name, hasTags);
+      const [state, data] = reply;
       this.#failures = 0;
-      const entry = `${state}` === "miss" ? undefined : this.#hit(sent, data, null);
+      const entry = `${state}` === "miss" ? undefined : this.#hit(sent, data, null, state);
       return entry && this.#isOutdated(entry) ? empty("down") : (entry ?? empty("miss", sent));
     } catch (error) {
       if (!UNKNOWN.test(`${error}`)) return OTHER_FORMAT.test(`${error}`) ? empty("miss", sent) : this.#failed(error);
@@ -318,13 +335,17 @@ class Store {
 
   /**
    * @param {number} validAt @param {Buffer | null | [number, Buffer, Buffer | null, Buffer[]?]} reply The value's part of a reply, or a plain value.
-   * @param {Buffer | null} token @returns {Entry | undefined}
+   * @param {Buffer | null} token @param {Buffer} [state] A plain value has none. @returns {Entry | undefined}
    */
-  #hit(validAt, reply, token) {
+  #hit(validAt, reply, token, state) {
     try {
-      if (!Array.isArray(reply)) return { state: "hit", validAt, data: reply, token, value: this.decode(reply), tags: [] };
+      const unreported = !state || validAt < this.#untaggedUntil ? [] : undefined;
+      if (!Array.isArray(reply)) {
+        if (reply && reply.length > LARGE) this.#wantsDetails = true;
+        return { state: "hit", validAt, data: reply, token, value: this.decode(reply), isStale: state && state.length !== "hit".length, tags: unreported };
+      }
       const [freshMs, encoding, stored, names] = reply;
-      const tags = names ? names.map(String) : validAt < this.#untaggedUntil ? [] : undefined;
+      const tags = names?.map(String) ?? unreported;
       const data = stored && encoding.length === "lz4".length ? decompress(stored) : stored;
       return { state: "hit", validAt, data, token, value: this.decode(data), freshUntil: validAt + freshMs / 1000, isStale: !freshMs, tags };
     } catch (error) {
