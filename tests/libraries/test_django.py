@@ -437,8 +437,9 @@ class Deletions(unittest.TestCase):
                     delete(one, key := next(names))
                     write(key, "new")
                 assert one.get(key) == "new"
+            key = next(names)
             with transaction.atomic():
-                assert one.add(key := next(names), "mine") and one.delete(key) and other.add(key, "next")
+                assert one.add(key, "mine") and one.delete(key) and other.add(key, "next")
             assert one.get(key) == "next"
 
     def test_each_is_queued_after_a_failure_and_spares_the_same(self) -> None:

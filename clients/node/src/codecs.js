@@ -8,8 +8,10 @@
 
 const MARK = "$larder";
 const TYPED = "\0typed";
-/** The first finds most texts harmless, and is much faster than the second, which finds their strings and numbers. */
-const [LONG_NUMBER, TOKENS] = [/[^.\d]\d\d\d\d\d\d\d\d\d\d\d\d\d\d\d\d|^\d{16}/, /"[^"\\]*(?:\\.[^"\\]*)*"|\d[\d.eE+-]*/g];
+/** Each of these is slower than the one before, and runs only if that has found something. Spelled out, the digits let a search skip ahead. */
+const MANY_DIGITS = new RegExp("\\d".repeat(16));
+const LONG_INTEGER = new RegExp(`[^.\\d]${MANY_DIGITS.source}`);
+const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|\d[\d.eE+-]*/g;
 
 /** Names a value's type without `instanceof`, which fails across Jest's contexts. @param {any} value @returns {string} */
 function typeOf(value) {
@@ -68,7 +70,8 @@ const FROM_PYTHON = {
 
 /** Refuses an integer of another language that a number would round. @param {string} text */
 function parse(text) {
-  for (const [token] of LONG_NUMBER.test(text) ? text.matchAll(TOKENS) : []) {
+  if (!MANY_DIGITS.test(text) || !(LONG_INTEGER.test(text) || /^\d/.test(text))) return JSON.parse(text);
+  for (const [token] of text.matchAll(TOKENS)) {
     if (/^\d{16,}$/.test(token) && `${Number(token)}` !== token) throw new RangeError("a number cannot represent this integer");
   }
   return JSON.parse(text);
@@ -122,8 +125,8 @@ function codecFor(classes, needsPrefix) {
     },
     decode(data) {
       const text = data.toString();
-      if (text.startsWith(TYPED)) return restore(JSON.parse(text.slice(TYPED.length)), (type) => readers.get(type));
-      return text.includes(MARK) ? restore(parse(text), (type) => (needsPrefix ? undefined : readers.get(type))) : parse(text);
+      if (data[0] === 0 && text.startsWith(TYPED)) return restore(JSON.parse(text.slice(TYPED.length)), (type) => readers.get(type));
+      return text.includes("$") && text.includes(MARK) ? restore(parse(text), (type) => (needsPrefix ? undefined : readers.get(type))) : parse(text);
     },
   };
 }

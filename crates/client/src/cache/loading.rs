@@ -71,6 +71,7 @@ impl<V: Cached> Cache<V> {
     {
         let (shared, key) = (&*self.shared, key.as_ref());
         if let Some(found) = self.queued(key, policy) {
+            self.bequeath_tags(policy).await;
             return Ok(found);
         }
         let client = &shared.store.client.inner;
@@ -488,7 +489,10 @@ impl<V: Cached> Load<V> {
             return Err(CacheError::Timeout(self.policy.timeout));
         };
         let loaded: Loaded<V> = loaded.map_err(panicked)?.map_err(loader_error)?;
-        let (found, took) = (self.fetched(&loaded, inheritance.finish()), started.elapsed());
+        let (found, took) = (
+            self.fetched(&loaded, inheritance.finish(&self.cache.shared, &self.policy)),
+            started.elapsed(),
+        );
         let encode = move |cache: &Cache<V>, policy: &Policy| cache.encode(&loaded, policy);
         let mut encoded = self.cache.aside(&self.policy, encode).await??;
         encoded.inherited = found.inherited.clone();

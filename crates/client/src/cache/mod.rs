@@ -10,6 +10,7 @@ mod codec;
 mod entry;
 mod fingerprint;
 mod flight;
+mod inheritance;
 mod invalidation;
 mod lease;
 mod loading;

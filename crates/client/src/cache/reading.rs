@@ -12,9 +12,10 @@ use crate::replicas::clock;
 use crate::value::Value;
 
 use super::entry::{Entry, FAILED, Kind, TagStamp, millis, name_hash, now, unpack};
+use super::inheritance::Inheritance;
 use super::lease::Holder;
 use super::near::Kept;
-use super::parts::{Inheritance, Inherited, Parts};
+use super::parts::{Inherited, Parts};
 use super::policy::Policy;
 use super::tracking::{Guard, Tracker};
 use super::waiting::{heir, is_in_loader};

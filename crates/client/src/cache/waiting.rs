@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Shared;
+use super::inheritance::Inheritance;
 use super::lease::Holder;
-use super::parts::Inheritance;
 use super::policy::Policy;
 
 tokio::task_local! {

@@ -25,11 +25,11 @@ impl<V: Cached> Cache<V> {
         policy: &Policy,
     ) -> Result<Option<Fetched<V>>, CacheError> {
         let whole = self.shared.key(key.as_ref(), 0);
+        let heir = self.bequeath_tags(policy).await;
         let local = self.queued(key.as_ref(), policy).or_else(|| self.near_hit(&whole, policy));
         if let Some(found) = local {
             return Ok(Some(found));
         }
-        let heir = self.bequeath_tags(policy).await;
         let found = self.look(&whole, policy, false).await.found;
         if let Some((heir, found)) = heir.zip(found.as_ref()) {
             heir.add(found.inherited.parts());

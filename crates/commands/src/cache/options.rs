@@ -88,8 +88,8 @@ impl GetOptions {
             }
             at += 2;
         }
-        if options.with_tags && options.details.is_none() {
-            return Err(CommandError::text("ERR WITHTAGS needs the option DETAILS"));
+        if options.with_tags {
+            options.details.get_or_insert(Details::Plain);
         }
         if options.share_ms.is_some() && (options.wait_until != 0 || options.lease_ms == 0) {
             return Err(CommandError::text(

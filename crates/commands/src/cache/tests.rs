@@ -225,6 +225,6 @@ fn the_details_end_with_the_tags_on_request() {
     harness.script(&[
         ("CACHE.SET k v TTL 1000", ":1"),
         ("CACHE.GET k DETAILS PLAIN WITHTAGS", "*3 $3 hit *4 :1000 $5 plain $1 v *0 $-1"),
-        ("CACHE.GET k WITHTAGS", "-ERR WITHTAGS needs the option DETAILS"),
+        ("CACHE.GET k WITHTAGS", "*3 $3 hit *4 :1000 $5 plain $1 v *0 $-1"),
     ]);
 }
