@@ -292,9 +292,9 @@ def revalidated_while_down(site: Site) -> None:
     for port in site.ports:
         until(lambda port=port: f"built={site.source.versions['built']};" in request(port, "/page/built")[1])
     settle()
-    # No data is cached in an outage, so each pass of that one render reads the source. The emptied cache needs another render.
-    # A render that has stayed in memory for TRUST seconds is repeated.
-    site.figures.granted_reads = PASSES * (1 + int((time.time() - began) / TRUST))
+    # Each instance renders the page into its memory until it has reconnected, once in TRUST seconds. The emptied cache needs another render.
+    # No data is cached in an outage, so each pass of a render reads the source.
+    site.figures.granted_reads = PASSES * (1 + len(site.ports) * math.ceil((time.time() - began) / TRUST))
 
 
 def next_private(site: Site) -> None:
