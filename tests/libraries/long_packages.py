@@ -81,6 +81,8 @@ class Packages(unittest.TestCase):
         port = Server().port
         for file in (place / "tests").rglob("*.py"):
             text = file.read_text().replace("127.0.0.1:6379", f"127.0.0.1:{port}")
+            # Between its tests, the suite counts on `clear` to delete the keys of other prefixes too.
+            text = text.replace("cache.clear()", "cache.client.get_client().flushdb()") if file.name == "conftest.py" else text
             file.write_text(text.replace('"BACKEND": "django_redis.cache.RedisCache"', '"BACKEND": "larder_cache.django.LarderCache"'))
         env = {**os.environ, "PYTHONPATH": os.pathsep.join([str(place / "tools"), os.environ["PYTHONPATH"]])}
         # The other variants of the settings need further servers and packages.

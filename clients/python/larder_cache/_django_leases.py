@@ -158,10 +158,10 @@ class Leases(BaseCache):
             elif repeated:
                 engine.store.backlog.add(engine, group, repeated, since)
 
-    def _sweep(self, pattern: str, keeps_shared: bool = False) -> int | None:
+    def _sweep(self, pattern: str, keeps_shared: bool = False, page: int | None = None) -> int | None:
         store = self._engines.values.store
         try:
-            return finish(store.delete_matching(pattern, keeps_shared=keeps_shared))
+            return finish(store.delete_matching(pattern, keeps_shared=keeps_shared, page=page))
         except store.errors as error:
             if not self._ignores_errors():
                 raise
@@ -178,12 +178,11 @@ class Leases(BaseCache):
         delete = partial(super().delete_many, keys, version, *args, **options)
         return delete() if any([*args, *options.values()]) else self._deleting(KEYS, [self._name(it, version) for it in keys], delete)
 
-    def delete_pattern(self, pattern: str, version: int | None = None, prefix: str | None = None, client: Any = None, itersize: int | None = None) -> Any:
+    def delete_pattern(self, pattern: str, *args: Any, **options: Any) -> Any:
         """Deletes the keys that match a glob pattern, and returns their number."""
-        if client is not None:
-            return self.client.delete_pattern(pattern, version=version, prefix=prefix, client=client, itersize=itersize)
-        whole = self._pattern(pattern, version, prefix)
-        return self._deleting(MATCHES, [whole], partial(self._sweep, whole))
+        given = dict(zip(["version", "prefix", "client"], args)) | options
+        delete = partial(super().delete_pattern, pattern, *args, **options)
+        return delete() if given.get("client") else self._deleting(MATCHES, [self._pattern(pattern, given.get("version"), given.get("prefix"))], delete)
 
     def clear(self) -> Any:
         """Deletes this back end's keys in all versions, apart from those that regions share."""

@@ -106,9 +106,18 @@ class LeaseAware(DefaultClient):
             self._ask(END_LEASE, key, version)
             return super()._incr(key, delta, version, *args, **kwargs)
 
+    @property
+    def _owner(self) -> Any:
+        return self._backend.owner if isinstance(self._backend, Extras) else self._backend
+
+    def delete_pattern(self, pattern: str, version: int | None = None, prefix: str | None = None, client: Any = None, itersize: int | None = None) -> Any:
+        if client is not None:
+            return super().delete_pattern(pattern, version, prefix, client, itersize)
+        return self._owner._sweep(self.make_pattern(pattern, version=version, prefix=prefix), page=itersize)
+
     def clear(self, client: Any = None) -> Any:
         """django-redis would flush the database."""
-        return (self._backend.owner if isinstance(self._backend, Extras) else self._backend).clear()
+        return self._owner.clear()
 
 
 @cache

@@ -75,8 +75,8 @@ class Threads:
         client = self.client_for(patience)
         return client.execute_command(*command, **any_node(client, command))
 
-    async def scan(self, pattern: str) -> AsyncIterator[Any]:
-        for key in self.client_for(None).scan_iter(match=pattern, count=1000):
+    async def scan(self, pattern: str, count: int) -> AsyncIterator[Any]:
+        for key in self.client_for(None).scan_iter(match=pattern, count=count):
             yield key
 
     async def call(self, loader: Callable[[Any], Any], argument: Any) -> Any:
@@ -161,8 +161,8 @@ class Tasks:
         with Deadline(patience):
             return await self.client.execute_command(*command, **any_node(self.client, command))
 
-    async def scan(self, pattern: str) -> AsyncIterator[Any]:
-        async for key in self.client.scan_iter(match=pattern, count=1000):
+    async def scan(self, pattern: str, count: int) -> AsyncIterator[Any]:
+        async for key in self.client.scan_iter(match=pattern, count=count):
             yield key
 
     async def call(self, loader: Callable[[Any], Any], argument: Any) -> Any:

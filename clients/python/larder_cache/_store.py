@@ -482,8 +482,10 @@ class Store:
             if await self.invalidate("TAGS", *tags[start : start + TAGS_MAX]) is None:
                 raise TagsUnsupported(NO_TAGS)
 
-    async def delete_matching(self, pattern: str, socket_timeout: float = 0, spared: Collection[str] = (), keeps_shared: bool = False) -> int:
-        """Returns the number of deleted keys."""
+    async def delete_matching(
+        self, pattern: str, socket_timeout: float = 0, spared: Collection[str] = (), keeps_shared: bool = False, page: int | None = None,
+    ) -> int:
+        """Returns the number of deleted keys. `page` is the COUNT of SCAN, if that is needed."""
         # A pass over all keys may take the whole `timeout`, which only a server that answers is given.
         [reply] = await self.send([("EXISTS", pattern)], self.settings.deletion_timeout)
         if isinstance(reply, Exception) and self.is_outage(reply):
@@ -491,7 +493,7 @@ class Store:
         if not spared and (count := await self.delete_on_server(pattern, socket_timeout, keeps_shared)) is not None:
             return count
         count, names, kept = 0, [], {it.encode() for it in spared}
-        async for name in self.runtime.scan(pattern):
+        async for name in self.runtime.scan(pattern, page or 1000):
             if name not in kept and name not in spared:
                 names.append(name)
             if len(names) == 1000:

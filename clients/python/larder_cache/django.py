@@ -198,6 +198,9 @@ class OnDjango(RedisCache):
                     raise
         return self._by_django_redis("incr", key, delta, version, **options)
 
+    def delete_pattern(self, pattern: str, version: int | None = None, prefix: str | None = None, *, itersize: int | None = None) -> Any:
+        return self._sweep(self._pattern(pattern, version, prefix), page=itersize)
+
     def ttl(self, key: Any, version: int | None = None) -> Any:
         """Returns the seconds that are left: 0 for a missing key, and None for one that does not expire."""
         return self._cache.ttl(self.make_and_validate_key(key, version=version))
