@@ -400,8 +400,8 @@ class Oracle(unittest.TestCase):
 
     def test_django(self) -> None:
         for name, command in SERVERS.items():
-            # gevent cannot run the event loop of an async view beside other requests.
-            scenes = [it for it in DJANGO_SCENES if name != "gevent" or it is not async_view]
+            # gevent cannot run the event loop of an async view beside other requests. With --preload, Django cannot use its database there.
+            scenes = [it for it in DJANGO_SCENES if name != "gevent" or it not in (async_view, transactions, nested_loads)]
             self.compare(name, Site("larder", command, django_site(), 2), Site("own", command, django_site(), 2), scenes)
             self.doCleanups()
 
