@@ -25,12 +25,16 @@ impl<V: Cached> Cache<V> {
         policy: &Policy,
     ) -> Result<Option<Fetched<V>>, CacheError> {
         let whole = self.shared.key(key.as_ref(), 0);
+        let heir = self.bequeath_tags(policy).await;
         let local = self.queued(key.as_ref(), policy).or_else(|| self.near_hit(&whole, policy));
         if let Some(found) = local {
             return Ok(Some(found));
         }
-        let seen = self.look(&whole, policy, false).await;
-        Ok(seen.found.filter(|found| !found.fresh_for.is_zero()))
+        let found = self.look(&whole, policy, false).await.found;
+        if let Some((heir, found)) = heir.zip(found.as_ref()) {
+            heir.add(found.inherited.parts());
+        }
+        Ok(found.filter(|found| !found.fresh_for.is_zero()))
     }
 
     /// Ends what is cached of a key. Call it after the database has changed: once it returns, no value loaded

@@ -1,0 +1,64 @@
+//! The tags that a value inherits from the cached values that its loader reads. Knows no value types.
+//!
+//! Each is the key of a tag's stamp, with the stamp from before that read. The value is current while all stamps are.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The stamps of inherited tags by their keys.
+pub(super) type Parts = BTreeMap<Vec<u8>, u64>;
+
+/// The inherited tags of a value.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) enum Inherited {
+    #[default]
+    Nothing,
+    Known(Arc<Parts>),
+    /// They are too many, or a stamp is missing. Neither this value nor one that is built from it may be stored.
+    Unknown,
+}
+
+impl From<Parts> for Inherited {
+    fn from(parts: Parts) -> Self {
+        if parts.is_empty() { Self::Nothing } else { Self::Known(Arc::new(parts)) }
+    }
+}
+
+impl Inherited {
+    pub(super) fn parts(&self) -> Option<&Parts> {
+        static NONE: Parts = Parts::new();
+        match self {
+            Self::Nothing => Some(&NONE),
+            Self::Known(parts) => Some(parts),
+            Self::Unknown => None,
+        }
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.parts().into_iter().flat_map(Parts::keys)
+    }
+
+    /// Each key follows its length in two bytes, and precedes its stamp.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        for (key, stamp) in self.parts().into_iter().flatten() {
+            out.extend_from_slice(&u16::try_from(key.len()).unwrap_or(u16::MAX).to_be_bytes());
+            out.extend_from_slice(key);
+            out.extend_from_slice(&stamp.to_be_bytes());
+        }
+        out
+    }
+
+    /// Undoes [`Inherited::encode`]. `None` if the bytes are damaged.
+    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let mut parts = Parts::new();
+        while !bytes.is_empty() {
+            let (len, rest) = bytes.split_first_chunk()?;
+            let (key, rest) = rest.split_at_checked(u16::from_be_bytes(*len).into())?;
+            let (stamp, rest) = rest.split_first_chunk()?;
+            parts.insert(key.to_vec(), u64::from_be_bytes(*stamp));
+            bytes = rest;
+        }
+        Some(parts.into())
+    }
+}
