@@ -249,8 +249,11 @@ def next_cache_down(site: Site) -> None:
     """The source is down too, like one that only the build can reach."""
     site.source.is_down, began = True, time.time()
     built_pages(site, 2)
+    before = site.source.reads.total()
     with outage(site):
         built_pages(site, 20)
+        # On a busy machine, the first render of each instance would otherwise count in the next scene.
+        until(lambda: site.side == "own" or site.source.reads.total() >= before + len(site.ports))
         settle()
     # The page may have missed a revalidation, so each instance tries to render it, and Next.js repeats a failed render every 3 seconds.
     site.figures.granted_reads = len(site.ports) * math.ceil((time.time() - began) / 3)
