@@ -322,6 +322,7 @@ impl Machine {
             offset: process.last.offset().0,
             history: Some(process.history.id),
             ancestors: process.history.ancestors(),
+            quiet_since: None,
             loaded: process.loaded,
             written: process.has_written,
             source: process.follows.map(|primary| (host(primary), 7000)),
