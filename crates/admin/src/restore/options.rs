@@ -251,10 +251,15 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_keeps_keys_gives_way_only_to_the_flag() {
+    fn a_group_gives_way_to_the_backup_unless_it_was_chosen_or_its_keys_stay() {
         let saved = "key-groups=pages prefix=bull: evict";
         let (set, warnings) = outcome(saved, Existing::Replace, Extent::Usual);
-        assert!(set.is_empty() && warnings.contains("is left out"), "{set} {warnings}");
-        assert_eq!(outcome(saved, Existing::Replace, Extent::All).0, saved);
+        assert!(set == saved && warnings.contains("The target loses"), "{set} {warnings}");
+        let chosen = Chosen::from([("key-groups".to_owned(), Origin::Stored)]);
+        for (chosen, data) in [(&chosen, Existing::Replace), (&Chosen::new(), Existing::Merge)] {
+            let (set, warnings) = outcome_beside(chosen, saved, data, Extent::Usual);
+            assert!(set.is_empty() && warnings.contains("is left out"), "{set} {warnings}");
+        }
+        assert_eq!(outcome_beside(&chosen, saved, Existing::Replace, Extent::All).0, saved);
     }
 }

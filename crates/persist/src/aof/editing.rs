@@ -133,9 +133,11 @@ mod tests {
             let mut commands: Vec<_> = values.into_iter().map(|value| vec![b"SET".to_vec(), value]).collect();
             let mut edited = [checksum_line(Crc64::continued(1), 0), place_line(&"a".repeat(40), 5)].concat();
             commands.iter().for_each(|words| encode_command(&mut edited, words));
+            prop_assert!(copied(&edited[..edited.len() - 1], Checksums::Ignored, None).is_err());
+            // An orderly stop ends the file so. With only the first note, the mismatch would be a power cut's.
             edited.extend(checksum_line(Crc64::continued(2), 0));
+            edited.extend(checksum_line(Crc64::continued(1), edited.len() as u64));
             prop_assert!(copied(&edited, Checksums::Required, None).is_err());
-            prop_assert!(copied(&edited[..edited.len() - 30], Checksums::Ignored, None).is_err());
             let repaired = copied(&edited, Checksums::Ignored, None).unwrap();
             prop_assert_eq!(&commands_of(&repaired), &commands);
 

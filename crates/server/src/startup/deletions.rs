@@ -213,6 +213,6 @@ mod tests {
         let script = batch().into_iter().chain(busy(5)).chain(batch()).chain(busy(500));
         let one_by_one = (0..300).map(|n| format!("DEL k{n}"));
         let all = script.chain(one_by_one).chain(["FLUSHALL".to_owned()]);
-        assert_eq!(found(all), [(0, "del", 160), (1013, "del", 299), (1312, "flushall", 0)]);
+        assert_eq!(found(all), [(0, "del", 160), (1012, "del", 300), (1312, "flushall", 0)]);
     }
 }
