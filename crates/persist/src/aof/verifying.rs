@@ -75,8 +75,10 @@ impl Verifier {
                 self.verified_to = start + summed as u64;
             }
         }
+        // The last note may reach into those bytes.
+        let end = end.max(summed);
         self.crc.update(self.buffer.exactly(summed..end));
-        self.summed_to = start + summed.max(end) as u64;
+        self.summed_to = start + end as u64;
         Ok(has_more)
     }
 }
@@ -86,4 +88,29 @@ fn note_at(bytes: &[u8]) -> Option<(Crc64, usize)> {
     let len = memchr::memchr(b'\n', bytes.get(..NOTE_BYTES_MAX).unwrap_or(bytes))? + 1;
     let text = bytes.get(..len)?.strip_prefix(NOTE)?.strip_suffix(b"\r\n")?;
     parse_checksum(text).map(|(sum, _)| (sum, len))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+
+    use super::*;
+    use crate::aof::checksum_line;
+
+    #[test]
+    fn a_note_counts_at_every_offset_around_the_end_of_a_buffer() {
+        let (seed, size) = (Crc64::continued(7), usize::try_from(BUFFER_BYTES).unwrap());
+        for first in size - 3 * NOTE_BYTES_MAX..size + NOTE_BYTES_MAX {
+            let mut file = checksum_line(seed, 0);
+            for len in [first, 10, 1000] {
+                let (stretch, mut sum) = (vec![b'v'; len], seed);
+                sum.update(&stretch);
+                file.extend([stretch, checksum_line(sum, 0)].concat());
+            }
+            let mut source = Cursor::new(&file);
+            let mut verifier = Verifier::begin(&mut source, 0).unwrap().unwrap();
+            while verifier.advance(&mut source).unwrap() {}
+            assert_eq!(verifier.verified_to(), file.len() as u64, "{first}");
+        }
+    }
 }
