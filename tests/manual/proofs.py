@@ -9,7 +9,6 @@ import runpy
 import shlex
 import signal
 import socket
-import signal
 import ssl
 import sys
 import time

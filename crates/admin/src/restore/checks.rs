@@ -1,35 +1,21 @@
 //! Whether a target can take the data, and whether a restore would destroy anything there. It must never write.
 
 use larder_base::SlotTable;
-use larder_cluster::NodeId;
 use larder_cluster::layout::Node;
 use larder_config::key_groups;
 use larder_persist::rdb;
 use larder_remote::Connection;
 use larder_store::Thresholds;
 
+use super::planned::{option, with_policy};
 use super::room::Demand;
 use super::source::Source;
 use super::{Existing, in_batches, now, values};
 use crate::backup::settings::Map;
 use crate::backup::{counted, total};
-use crate::info::{Evicts, Info};
+use crate::info::Evicts;
 use crate::operation::{CROSS_SLOT_WARNING, Failure, Session};
 use crate::{kept, replies};
-
-/// The value of a node's option while the keys arrive; `None` if the node lacks it, or refuses CONFIG.
-pub fn option(session: &mut Session, planned: &Map, id: NodeId, name: &str) -> Option<String> {
-    planned.get(name).cloned().or_else(|| session.option(id, name).ok().flatten())
-}
-
-/// A node's INFO with the policy that it has while the keys arrive.
-pub fn with_policy(info: &Info, planned: &Map) -> Info {
-    let mut info = info.clone();
-    if let Some(policy) = planned.get("maxmemory-policy") {
-        info.assume("maxmemory_policy", policy.clone());
-    }
-    info
-}
 
 /// Refuses a target that would reject some of the keys, once it has the `planned` options. Returns a warning for each primary that
 /// will evict keys.

@@ -9,6 +9,7 @@ mod databases;
 mod groups;
 mod indexes;
 mod options;
+mod planned;
 mod region;
 mod room;
 mod scope;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use larder_base::SlotTable;
 use larder_cluster::layout::{Address, Node};
 
-use super::checks::{option, with_policy};
+use super::planned::{option, with_policy};
 use super::source::Source;
 use super::{Existing, in_batches, values};
 use crate::backup::settings::Map;

@@ -5,7 +5,7 @@ use std::fmt;
 
 use larder_base::replication::{Offset, ReplicationId};
 
-use super::history::Position;
+use super::position::Position;
 
 /// The past of the data at one position. As text, it is `<id> <offset> <quiet since>`, and then `<id> <offset>` for each ancestor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

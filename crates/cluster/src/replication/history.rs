@@ -4,15 +4,7 @@
 use larder_base::replication::{Offset, ReplicationId};
 
 use super::ancestry::Ancestry;
-
-/// A point in a named history: what a replica asks to continue from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Position {
-    /// The history.
-    pub id: ReplicationId,
-    /// How much of it is held.
-    pub offset: Offset,
-}
+use super::position::Position;
 
 /// The history that a node writes or follows, and the one that it continued from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

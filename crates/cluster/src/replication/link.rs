@@ -13,7 +13,7 @@ use larder_base::replication::{Offset, ReplicationId};
 use larder_base::time::Millis;
 use thiserror::Error;
 
-use super::history::Position;
+use super::position::Position;
 use super::snapshot_feed::{Fed, SnapshotFeed};
 use super::source::{PrimaryDescription, Source};
 use crate::node_id::NodeId;

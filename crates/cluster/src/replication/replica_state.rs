@@ -5,7 +5,8 @@ use larder_base::number;
 use larder_base::replication::{Offset, ReplicationId};
 use larder_base::time::Millis;
 
-use super::history::{Position, ReplicationHistory};
+use super::history::ReplicationHistory;
+use super::position::Position;
 
 /// What a replica can do (`REPLCONF capa`). Unknown words are ignored, as Redis does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -7,9 +7,7 @@ use larder_persist::aof::set::{self, LogSet};
 use larder_protocol::encode::encode_command;
 use larder_store::DbIndex;
 
-use super::data_folder;
 use super::files::FolderDisk;
-use super::host::DurabilityHost;
 use super::journal::Reader;
 use crate::config::Config;
 
@@ -53,17 +51,6 @@ pub fn open(config: &Config) -> Result<(FolderDisk, Option<LogSet<FolderDisk>>),
     let disk = folder(config)?;
     let set = LogSet::open(disk.clone(), &config.appendfilename, notes(config));
     Ok((disk, set.map_err(|error| error.to_string())?))
-}
-
-/// Opens the folder for a new AOF, which a running server is about to write in the place of any other.
-pub(super) fn open_to_replace(server: &dyn DurabilityHost) -> Result<LogSet<FolderDisk>, String> {
-    data_folder::make_way_for_aof(server)?;
-    let config = server.node().config();
-    match open(&config)? {
-        (_, Some(set)) => Ok(set),
-        (disk, None) => LogSet::fresh(disk, &config.appendfilename, notes(&config))
-            .map_err(|error| error.to_string()),
-    }
 }
 
 /// What the sums of the files' notes begin with.

@@ -6,44 +6,20 @@ pub mod restart;
 
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 use larder_cluster::bus::flags;
 use larder_cluster::nodes_conf::NodesConf;
+use larder_persist::aof::set::LogSet;
 use larder_persist::folder::{
     AofOption, Event, Folder, Lineage, Load, Options, Plan, Refusal, Role, Step, decide,
 };
-use parking_lot::Mutex;
 
+use super::aof_files;
 use super::files::{FolderDisk, Temporary};
 use super::host::DurabilityHost;
 use crate::config::Config;
 use crate::system::log::{notice, warning};
-
-/// What the server remembers about its data folder.
-#[derive(Default)]
-pub struct DataFolder {
-    /// Its lock is held from each look at the folder until the plan is carried out.
-    restart: Mutex<restart::State>,
-    /// The start has left an AOF unread.
-    ignores_aof: AtomicBool,
-    /// The files and folders with data that was not loaded.
-    unloaded: Mutex<Vec<String>>,
-    /// The folder says that this replica needs a full sync.
-    needs_sync: AtomicBool,
-}
-
-impl DataFolder {
-    /// The files and folders with data that was not loaded.
-    pub fn unloaded(&self) -> Vec<String> {
-        self.unloaded.lock().clone()
-    }
-
-    /// Whether the folder says that this replica lacks a write which it could not run.
-    pub fn needs_sync(&self) -> bool {
-        self.needs_sync.load(Relaxed)
-    }
-}
 
 /// The data folder, once the server has made it its working directory.
 fn folder(config: &Config) -> Folder<'_, FolderDisk> {
@@ -209,11 +185,11 @@ pub fn synced(server: &dyn DurabilityHost, received: Option<&Temporary>) -> bool
     is_kept
 }
 
-/// Call it before a new AOF replaces the files of an earlier one.
+/// Opens the folder for a new AOF, which a running server is about to write in the place of any other.
 ///
 /// # Errors
-/// Those files have data that was never loaded, and cannot be set aside.
-pub(super) fn make_way_for_aof(server: &dyn DurabilityHost) -> Result<(), String> {
+/// The earlier files have data that was never loaded and cannot be set aside, or the folder cannot be opened.
+pub(super) fn open_to_replace(server: &dyn DurabilityHost) -> Result<LogSet<FolderDisk>, String> {
     let (config, state) = (server.node().config(), &server.durability().folder);
     let lineage =
         if state.ignores_aof.load(Relaxed) { Lineage::Diverges } else { Lineage::Continues };
@@ -223,7 +199,11 @@ pub(super) fn make_way_for_aof(server: &dyn DurabilityHost) -> Result<(), String
     drop(restart);
     state.ignores_aof.store(false, Relaxed);
     look_for_unloaded(server);
-    Ok(())
+    match aof_files::open(&config)? {
+        (_, Some(set)) => Ok(set),
+        (disk, None) => LogSet::fresh(disk, &config.appendfilename, aof_files::notes(&config))
+            .map_err(|error| error.to_string()),
+    }
 }
 
 /// The AUX field for a snapshot with writes that the AOF in the folder lacks, if there is an AOF.

@@ -7,7 +7,7 @@ use larder_engine::journal::{Journal, Mode};
 use larder_engine::restrictions::Restrictions;
 
 use super::aof_state::{Aof, LAG_BYTES_MAX};
-use super::data_folder::DataFolder;
+use super::folder_state::DataFolder;
 use super::gate::CommitGate;
 use super::last_backup::LastBackup;
 use super::point::Point;

@@ -14,6 +14,7 @@ pub mod data_folder;
 pub mod databases;
 pub mod definitions;
 pub mod files;
+pub mod folder_state;
 pub mod fsync;
 pub mod gate;
 pub mod host;

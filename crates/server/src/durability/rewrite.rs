@@ -13,8 +13,9 @@ use larder_persist::rdb::WriteError;
 use larder_store::snapshot::Snapshot;
 use parking_lot::Mutex;
 
-use super::aof_files::{open_to_replace, reason_of};
+use super::aof_files::reason_of;
 use super::aof_log::Log;
+use super::data_folder::open_to_replace;
 use super::files::{FolderDisk, FolderFile};
 use super::host::DurabilityHost;
 use super::save_state::SaveError;

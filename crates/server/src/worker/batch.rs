@@ -8,6 +8,7 @@
 mod detaching;
 mod memcached;
 mod prefetch;
+mod recognition;
 mod sizing;
 
 use std::cmp::Ordering;
@@ -16,8 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use larder_base::bytes::Exactly;
-use larder_commands::{Args, Begin};
-use larder_engine::Engine;
+use larder_commands::Args;
 use larder_engine::registry::Entry;
 use larder_net::ReadOutcome;
 use larder_protocol::request::{self, ArgRange, ProtocolError, RequestLimits, RequestParser, Step};
@@ -25,6 +25,7 @@ use larder_store::keyspace::Located;
 use larder_store::{DbIndex, INLINE_TEXT_MAX};
 use smallvec::SmallVec;
 
+use self::recognition::{look_up, recognise};
 use super::certificate;
 use crate::client::codec::{Codec, SplitRequest};
 use crate::client::connection::Client;
@@ -744,45 +745,6 @@ fn reads_directly(client: &Client) -> bool {
 /// Whether bytes begin a TLS handshake.
 fn is_tls(bytes: &[u8]) -> bool {
     bytes.starts_with(&[0x16, 0x03])
-}
-
-/// Finds the command of a request and the place of its key, given its words by position. With `prefetches`, the first of several
-/// keys counts too, so that its memory is prefetched.
-#[inline(always)]
-fn look_up<'b>(
-    engine: &Engine,
-    word: impl Fn(usize) -> Option<&'b [u8]>,
-    prefetches: bool,
-) -> (Option<Entry>, Option<Located>) {
-    const FIRST_KEY_OF_SCRIPT: usize = 3;
-    let entry = word(0).and_then(|name| engine.registry.find(name));
-    let key = match entry {
-        Some(entry) if entry.one_key => word(1),
-        Some(entry) if entry.runs_scripts && prefetches => word(FIRST_KEY_OF_SCRIPT),
-        // A forwarded MGET, MSET or DEL arrives as one request for each slot, most with a single key.
-        Some(entry)
-            if prefetches
-                && entry.command.keys.first().is_some_and(|it| it.begin == Begin::Index(1)) =>
-        {
-            word(1)
-        }
-        _ => None,
-    };
-    (entry, key.map(|key| engine.keyspace.locate(key)))
-}
-
-/// A request with these arguments in `text`. Its first argument has the number `first` in the batch, and it ends at `end`.
-#[inline(always)]
-fn recognise(
-    engine: &Engine,
-    db: DbIndex,
-    (args, text): (&[ArgRange], &[u8]),
-    first: usize,
-    end: usize,
-) -> Parsed {
-    let (entry, at) =
-        look_up(engine, |at| args.get(at).and_then(|arg| text.get(arg.start..arg.end)), true);
-    Parsed { entry, at, db, first, count: args.len(), end }
 }
 
 impl ReadAhead for Batch {

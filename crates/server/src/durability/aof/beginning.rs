@@ -6,9 +6,10 @@ use larder_persist::aof::set::{LogSet, TEMPORARY};
 
 use super::{AGAIN, Writer, promise_to_gate};
 use crate::client::depends::Depends;
-use crate::durability::aof_files::{Started, open_to_replace, reason_of, select};
+use crate::durability::aof_files::{Started, reason_of, select};
 use crate::durability::aof_log::Log;
 use crate::durability::cut::{Cut, cut};
+use crate::durability::data_folder::open_to_replace;
 use crate::durability::files::FolderDisk;
 use crate::durability::host::DurabilityHost;
 use crate::durability::journal::Mode;

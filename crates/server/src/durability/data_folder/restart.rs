@@ -8,50 +8,10 @@ use larder_persist::disk::Disk;
 use larder_persist::folder::Event;
 
 use super::{folder, plan, report};
+use crate::durability::folder_state::{Restart, Stage};
 use crate::durability::host::DurabilityHost;
 use crate::node::client_slots::WorkerState;
 use crate::system::log::warning;
-
-/// What is known of the file.
-#[derive(Default)]
-pub(super) struct State {
-    /// The node ID in its mark, while there is such a file.
-    owner: Option<String>,
-    stage: Stage,
-}
-
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Stage {
-    /// There is no such file.
-    #[default]
-    Absent,
-    /// It has just been saved, and the restart is still to come.
-    Held,
-    /// It has the present data. Each thread looks out for its own first write.
-    Current,
-    /// The data has changed.
-    Outdated,
-    /// It is gone, but the folder is not synced yet.
-    Unsynced,
-}
-
-impl State {
-    pub(super) fn owner(&self) -> Option<&str> {
-        self.owner.as_deref()
-    }
-
-    /// The start has found the file of this owner, or none.
-    pub(super) fn found(&mut self, owner: Option<String>) {
-        self.stage = if owner.is_some() { Stage::Current } else { Stage::Absent };
-        self.owner = owner;
-    }
-
-    /// A snapshot with this mark, or without one, has replaced the file.
-    pub(super) fn saved(&mut self, mark: Option<&str>) {
-        self.stage = if mark.is_some() { Stage::Held } else { Stage::Absent };
-        self.owner = mark.map(str::to_owned);
-    }
-}
 
 /// Whether an operator's command has saved the data, and is about to stop this node. The stop must then save any later writes.
 pub fn is_expected(server: &dyn DurabilityHost) -> bool {
@@ -126,7 +86,7 @@ pub fn tick(server: &dyn DurabilityHost, has_operator: bool) {
     }
 }
 
-fn retire(server: &dyn DurabilityHost, state: &mut State) {
+fn retire(server: &dyn DurabilityHost, state: &mut Restart) {
     let config = server.node().config();
     // An AOF without a base does not replace the file yet.
     if state.stage != Stage::Outdated
@@ -138,7 +98,7 @@ fn retire(server: &dyn DurabilityHost, state: &mut State) {
     for step in plan(server, &config, Event::Written, state.owner()).steps {
         warn(report(&config, step, folder(&config).change_names(step, None)));
     }
-    *state = State { owner: None, stage: Stage::Unsynced };
+    *state = Restart { owner: None, stage: Stage::Unsynced };
 }
 
 fn warn(outcome: std::io::Result<()>) {
