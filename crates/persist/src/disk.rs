@@ -86,11 +86,11 @@ pub trait Tree: Disk + Sized {
     /// As the disk has them.
     fn move_to(&self, name: &str, target: &Self, new_name: &str) -> io::Result<()>;
 
-    /// Makes a hard link to a file in another folder.
+    /// Makes a hard link to a file, in this folder or another one.
     ///
     /// # Errors
     /// As the disk has them.
-    fn link_into(&self, name: &str, target: &Self) -> io::Result<()>;
+    fn link_into(&self, name: &str, target: &Self, new_name: &str) -> io::Result<()>;
 }
 
 /// What a name in a folder stands for.

@@ -74,6 +74,11 @@ pub fn show(nodes: &[Process], options: &Options) {
         };
         say(&format!("  {}  {}  {role}", node.address, node.zone));
     }
+    for about in ["is not loaded, because", "until you delete it"] {
+        if let Some(text) = nodes.iter().find_map(|node| node.last_warning(about)) {
+            say(&format!("\nWARNING: {}.", text.trim_start_matches("WARNING: ")));
+        }
+    }
     if let Some(node) = nodes.iter().find(|node| lags(node)) {
         let reason = node.last_warning("link to the primary");
         let reason = reason.unwrap_or_else(|| format!("see {}", node.log.display()));

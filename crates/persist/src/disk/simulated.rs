@@ -328,11 +328,11 @@ impl Tree for SimulatedDisk {
         Ok(())
     }
 
-    fn link_into(&self, name: &str, target: &SimulatedDisk) -> io::Result<()> {
+    fn link_into(&self, name: &str, target: &SimulatedDisk, new_name: &str) -> io::Result<()> {
         let mut state = self.state.borrow_mut();
         state.begin()?;
         let inode = state.find(&self.path(name))?;
-        state.rename_names(&target.folder, vec![(target.path(name), Some(inode))]);
+        state.rename_names(&target.folder, vec![(target.path(new_name), Some(inode))]);
         Ok(())
     }
 }

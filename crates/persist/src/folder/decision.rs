@@ -26,6 +26,9 @@ pub enum Event {
     },
     /// A client or the primary has written since the last start or save.
     Written,
+    /// The server drops keys that its start has loaded from the snapshot, although no client has deleted them: they are far too many
+    /// for its memory, or an empty primary has replaced them.
+    Dropped,
     /// A new AOF is about to replace any that the folder holds, to which the present data has this relation.
     NewAof(Lineage),
 }
@@ -85,6 +88,8 @@ pub enum Load {
 pub enum Step {
     /// Renames data that would otherwise be overwritten unread.
     SetAside(Part),
+    /// Gives the snapshot a second name, under which it outlasts the next save.
+    KeepSnapshot,
     /// Moves an AOF of one file into the AOF's folder.
     AdoptSingleAof,
     /// Gives the new snapshot its name.
@@ -110,6 +115,9 @@ impl Step {
             }
             Step::SetAside(Part::Snapshot) => Some(
                 "The snapshot has writes that the AOF lacks, but the AOF is loaded, because the snapshot may lack all of its data",
+            ),
+            Step::KeepSnapshot => Some(
+                "Keys of the snapshot are dropped, because they exceed maxmemory or the primary is empty, and the next save would lose them",
             ),
             Step::AdoptSingleAof => {
                 Some("Successfully found an old-style AOF: it is migrated into the AOF's directory")
@@ -202,7 +210,10 @@ pub fn decide(
         Event::NewAof(Lineage::Diverges) if contents.aof != AofFiles::None => {
             plan.steps.push(Step::SetAside(Part::Aof))
         }
-        Event::Synced { .. } | Event::NewAof(_) => {}
+        Event::Dropped if options.has_save_points && contents.snapshot.is_some() => {
+            plan.steps.push(Step::KeepSnapshot)
+        }
+        Event::Synced { .. } | Event::NewAof(_) | Event::Dropped => {}
     }
     Ok(plan)
 }

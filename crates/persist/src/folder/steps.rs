@@ -29,6 +29,11 @@ impl<D: Tree> Folder<'_, D> {
             Step::SetAside(Part::Aof) => {
                 return self.aof_name().map(|name| self.set_aside(name)).transpose();
             }
+            Step::KeepSnapshot => {
+                let copy = self.free_name(self.snapshot)?;
+                disk.link_into(self.snapshot, disk, &copy)?;
+                return Ok(Some(copy));
+            }
             Step::AdoptSingleAof => {
                 let folder = disk.subfolder(self.aof_folder);
                 disk.create_folder(self.aof_folder)?;
@@ -73,7 +78,8 @@ impl<D: Tree> Folder<'_, D> {
         self.disk.remove_folder(&draft_name)?;
         self.disk.create_folder(&draft_name)?;
         for file in manifest.base.iter().chain(&manifest.increments) {
-            source.link_into(str::from_utf8(&file.name).map_err(io::Error::other)?, &draft)?;
+            let name = str::from_utf8(&file.name).map_err(io::Error::other)?;
+            source.link_into(name, &draft, name)?;
         }
         replace(&draft, &self.manifest_name(), &manifest.render(has_checksums))?;
         self.disk.remove_folder(target)?;
@@ -81,18 +87,22 @@ impl<D: Tree> Folder<'_, D> {
         self.disk.sync_folder()
     }
 
-    /// An earlier copy is never replaced, because it may be the last one of its data.
     fn set_aside(&self, name: &str) -> io::Result<String> {
         // The next AOF would be created on another disk than the operator has chosen.
         if self.disk.entry(name)? == Some(Entry::LinkedFolder) {
             return Err(io::Error::other("it is a symbolic link"));
         }
+        let target = self.free_name(name)?;
+        self.disk.rename(name, &target)?;
+        Ok(target)
+    }
+
+    /// An earlier copy is never replaced, because it may be the last one of its data.
+    fn free_name(&self, name: &str) -> io::Result<String> {
         let mut number = 1;
         while self.disk.entry(&unloaded_name(name, number))?.is_some() {
             number += 1;
         }
-        let target = unloaded_name(name, number);
-        self.disk.rename(name, &target)?;
-        Ok(target)
+        Ok(unloaded_name(name, number))
     }
 }

@@ -38,7 +38,7 @@ fn pairs() -> impl Iterator<Item = [bool; 2]> {
 }
 
 fn all_cases() -> Vec<(Event, Contents, Options, Role)> {
-    let mut events = vec![Event::Start, Event::Written];
+    let mut events = vec![Event::Start, Event::Written, Event::Dropped];
     events.extend(BOTH.map(|is_for_restart| Event::Saved { is_for_restart }));
     events.extend(BOTH.map(|has_file| Event::Synced { has_file }));
     events.extend([Lineage::Continues, Lineage::Diverges].map(Event::NewAof));
@@ -142,6 +142,11 @@ fn every_combination_keeps_the_promises() {
             Event::NewAof(own) => assert_eq!(
                 takes(Step::SetAside(Part::Aof)),
                 has_aof && own == Lineage::Diverges,
+                "{case:?}"
+            ),
+            Event::Dropped => assert_eq!(
+                plan.steps == [Step::KeepSnapshot],
+                options.has_save_points && contents.snapshot.is_some(),
                 "{case:?}"
             ),
             Event::Written => assert!(is_stale || plan.steps.is_empty(), "{case:?}"),

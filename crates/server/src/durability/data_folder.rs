@@ -155,18 +155,50 @@ pub(super) fn saved(
     let event = Event::Saved { is_for_restart: mark.is_some() };
     carry_out(&config, &plan(server, &config, event, restart.owner()), Some(new))?;
     restart.saved(mark);
+    server.durability().folder.has_loaded_keys.store(false, Relaxed);
     Ok(())
 }
 
-/// A sync has loaded other data. `received` is its snapshot, if a start could load that. Returns true if the file has become this
+/// The start has loaded so many keys from the snapshot.
+pub(super) fn loaded(server: &dyn DurabilityHost, keys: usize) {
+    let (node, config) = (server.node(), server.node().config());
+    server.durability().folder.has_loaded_keys.store(keys > 0, Relaxed);
+    let evicts = node.engine.settings.eviction.is_some()
+        && config.replicaof.is_none()
+        && config.storage_provider.folder.is_none();
+    // The snapshot of a full cache may exceed its limit a little.
+    if evicts && node.memory_excess() > node.maxmemory.load(Relaxed) / 2 {
+        keep_loaded_snapshot(server);
+    }
+}
+
+fn keep_loaded_snapshot(server: &dyn DurabilityHost) {
+    let (config, state) = (server.node().config(), &server.durability().folder);
+    let restart = state.restart.lock();
+    if state.has_loaded_keys.swap(false, Relaxed)
+        && let Err(error) =
+            carry_out(&config, &plan(server, &config, Event::Dropped, restart.owner()), None)
+    {
+        warning(&format!(
+            "The snapshot has keys that are dropped now, and cannot be kept: {error}"
+        ));
+    }
+    look_for_unloaded(server);
+}
+
+/// A sync has loaded other data, with so many `keys`. `received` is its snapshot, if a start could load that. Returns true if the file has become this
 /// node's snapshot. Otherwise a save is scheduled, if there are save points.
-pub fn synced(server: &dyn DurabilityHost, received: Option<&Temporary>) -> bool {
+pub fn synced(server: &dyn DurabilityHost, keys: usize, received: Option<&Temporary>) -> bool {
     let (config, saves) = (server.node().config(), &server.durability().saves);
     if config.save.is_empty() {
         return false;
     }
     // It has the former data.
     saves.give_up();
+    if keys == 0 {
+        keep_loaded_snapshot(server);
+    }
+    server.durability().folder.has_loaded_keys.store(false, Relaxed);
     let received = received.filter(|file| file.sync().is_ok());
     let mut restart = server.durability().folder.restart.lock();
     let plan =

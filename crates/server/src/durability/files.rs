@@ -239,8 +239,8 @@ impl Tree for FolderDisk {
         unlinking(&to, || fs::rename(from, &to))
     }
 
-    fn link_into(&self, name: &str, target: &FolderDisk) -> io::Result<()> {
-        fs::hard_link(self.path(name)?, target.path(name)?)
+    fn link_into(&self, name: &str, target: &FolderDisk, new_name: &str) -> io::Result<()> {
+        fs::hard_link(self.path(name)?, target.path(new_name)?)
     }
 }
 

@@ -11,6 +11,8 @@ pub struct DataFolder {
     pub(super) restart: Mutex<Restart>,
     /// The start has left an AOF unread.
     pub(super) ignores_aof: AtomicBool,
+    /// The snapshot is still the one from which the start has loaded keys.
+    pub(super) has_loaded_keys: AtomicBool,
     /// The files and folders with data that was not loaded.
     pub(super) unloaded: Mutex<Vec<String>>,
     /// The folder says that this replica needs a full sync.

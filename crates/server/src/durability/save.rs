@@ -355,6 +355,7 @@ pub fn load_at_start(server: &dyn DurabilityHost) -> Result<(), String> {
     let follows = server.node().config().replicaof.is_some();
     let loaded = load(server, if follows { Due::Keep } else { Due::Tell })?;
     server.durability().saves.began_from_snapshot.store(loaded.is_some(), Ordering::Relaxed);
+    data_folder::loaded(server, loaded.as_ref().map_or(0, |loaded| loaded.keys));
     let note = loaded.as_ref().and_then(|loaded| loaded.note(Settings::BACKUP_NOTE));
     if let Some(origin) = note.and_then(Origin::parse) {
         server.durability().saves.backup_origin.get_or_init(|| origin);

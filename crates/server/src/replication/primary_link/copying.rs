@@ -327,9 +327,10 @@ impl<'s> Call<'s, '_> {
         let server = self.server;
         let at_once = !server.node().config().replica_lazy_flush;
         let has_file = self.snapshot_file.is_some();
-        let is_saved = loaded.is_ok()
-            && failed.is_none()
-            && data_folder::synced(server, copying.whole_file().filter(|_| !has_file));
+        let is_saved = loaded.as_ref().is_ok_and(|loaded| {
+            let received = copying.whole_file().filter(|_| !has_file);
+            failed.is_none() && data_folder::synced(server, loaded.keys + loaded.expired, received)
+        });
         let result = server.node().exclusively(|states| {
             let result = match (&loaded, failed) {
                 (_, Some(end)) => Err(end),
