@@ -14,10 +14,12 @@ use crate::control::table;
 /// A mass deletion names at least so many keys.
 const KEYS_MIN: u64 = 100;
 /// So many of the last flushes are kept, and so many of the last mass deletions.
-const KEPT: usize = 10;
+const KEPT: usize = 100;
 /// A run of deletions ends when this many other commands have come, net of one for every two deleted keys. A script that deletes
 /// many keys at a time needs longer between two of its commands.
-const PATIENCE: [u64; 2] = [10, 1000];
+const PATIENCE: [u64; 2] = [10, 10_000];
+/// A command with so many keys is a script's, which needs as long for its next one however many it names.
+const BULK_MIN: u64 = 10;
 
 /// A flush, or a run of deletions.
 #[derive(Clone, Debug)]
@@ -138,7 +140,8 @@ impl Finder {
             close(&mut self.masses, place);
         }
         let run = place.get_or_insert_with(|| Run { deletion: fresh.clone(), credit: 0 });
-        run.credit = (run.credit + count).min(2 * patience);
+        let gain = if count >= BULK_MIN { 2 * patience } else { count };
+        run.credit = (run.credit + gain).min(2 * patience);
         run.deletion.last_offset = fresh.offset;
         if let Some((keys, new)) = run.deletion.keys.as_mut().zip(fresh.keys) {
             (keys.count, keys.last) = (keys.count + count, new.last);
@@ -209,10 +212,12 @@ mod tests {
         let busy =
             |count| (0..count).flat_map(|n| [format!("SET k{n} v"), format!("UNLINK old{n}")]);
         assert_eq!(found(busy(5000)), []);
+        let beside_clients = |_| [format!("DEL{}", " key".repeat(20))].into_iter().chain(busy(300));
+        assert_eq!(found((0..50).flat_map(beside_clients)), [(0, "del", 1000)]);
         let batch = || [format!("DEL{}", " key".repeat(80))];
         let script = batch().into_iter().chain(busy(5)).chain(batch()).chain(busy(500));
         let one_by_one = (0..300).map(|n| format!("DEL k{n}"));
         let all = script.chain(one_by_one).chain(["FLUSHALL".to_owned()]);
-        assert_eq!(found(all), [(0, "del", 160), (1012, "del", 300), (1312, "flushall", 0)]);
+        assert_eq!(found(all), [(1012, "del", 300), (0, "del", 160), (1312, "flushall", 0)]);
     }
 }
