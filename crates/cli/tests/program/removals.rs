@@ -100,8 +100,8 @@ fn a_protection_ends_only_with_the_consent_that_names_the_harm() {
         ("config set @0 protected-mode no", access, "leave protected-mode at yes"),
         ("config set @0 cluster-require-secret no", access, "through the cluster bus"),
         ("config unset @0 acl-filter-listings", access, "leave acl-filter-listings at yes"),
-        ("user set @0 guest nopass", access, "guest no longer needs a password"),
-        ("user unset @0 guest", access, "guest no longer needs a password"),
+        ("user set @0 guest nopass", access, "guest can then log in without a password"),
+        ("user unset @0 guest", access, "guest can then log in without a password"),
     ] {
         needs(line, consent, phrase);
     }

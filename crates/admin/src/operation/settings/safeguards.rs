@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use larder_cluster::NodeId;
 
+use super::DEFAULT_USER;
 use super::change::{Change, acl_rules};
 use super::held::open_users_of_files;
 use crate::definitions::{USERS, main_name};
@@ -75,6 +76,19 @@ pub(super) fn of_options(
         false => (after("appendonly")? == "yes", !matches!(&*after("tls-port")?, "" | "0")),
     };
     let mut ended = Vec::new();
+    for name in ["shutdown-on-sigterm", "shutdown-on-sigint"] {
+        let skips_save = |flags: &str| flags.to_ascii_lowercase().contains("nosave");
+        if new(name).is_some_and(skips_save)
+            && !has_aof
+            && session.option(id, "save")?.is_some_and(|points| !points.is_empty())
+            && !session.option(id, name)?.as_deref().is_some_and(skips_save)
+        {
+            let sentence = format!(
+                "With nosave in {name}, a stop loses the writes since the last snapshot. To prevent that, set appendonly yes first."
+            );
+            ended.push((Harm::Loss, sentence));
+        }
+    }
     for (name, values, harm, effect) in GUARDS {
         let is_idle = (name == "appendfsync" && !has_aof) || (name.starts_with("tls-") && !has_tls);
         let Some(new) = new(name).filter(|_| !is_idle) else { continue };
@@ -92,7 +106,7 @@ pub(super) fn of_options(
     Ok(ended)
 }
 
-/// The users that need a password now, and none after the changes.
+/// The users that need no password after the changes, where one is needed now.
 pub(super) fn of_users(
     session: &mut Session,
     changes: &[Change],
@@ -111,9 +125,15 @@ pub(super) fn of_users(
         let survey = session.survey().clone();
         let nodes = USERS.read(&mut session.pool, &survey.answering())?;
         let has_password = |rules: &String| rules.split(' ').any(|rule| rule.starts_with('#'));
-        opened.retain(|name| nodes.iter().any(|(_, all)| all.get(*name).is_some_and(has_password)));
+        // A new user is a way in if strangers have none yet.
+        let is_protected = |name: &str| {
+            nodes
+                .iter()
+                .any(|(_, all)| all.get(name).or(all.get(DEFAULT_USER)).is_some_and(has_password))
+        };
+        opened.retain(|name| is_protected(name));
     }
-    let sentence = |name| format!("The user {name} no longer needs a password.");
+    let sentence = |name| format!("The user {name} can then log in without a password.");
     Ok(opened.into_iter().map(|name| (Harm::OpenAccess, sentence(name))).collect())
 }
 

@@ -38,6 +38,7 @@ pub(super) fn check(
         let options = options_after(session, id, changes)?;
         ended.extend(safeguards::of_options(session, id, &options)?);
         let policy = options.iter().find(|(name, _)| main_name(name) == POLICY).map(|it| &it.1);
+        let sets_limit = options.iter().any(|it| main_name(&it.0) == "maxmemory" && it.1 != "0");
         for (name, new) in &options {
             match main_name(name).as_str() {
                 key_groups::OPTION => {
@@ -49,7 +50,7 @@ pub(super) fn check(
                     ended.extend(about_kept_keys(&old, &new).map(evictable));
                     warnings.extend(about_evict(session, id, [&old, &new], policy, &mut samples)?);
                 }
-                POLICY => exposed += exposed_by_policy(session, id, new),
+                POLICY => exposed += exposed_by_policy(session, id, new, sets_limit),
                 _ => {}
             }
         }
@@ -159,11 +160,13 @@ fn about_samples(samples: &[Lasting]) -> Option<String> {
     })
 }
 
-/// The keys of a primary that only its present policy protects. Without a limit, `noeviction` is only the default and no decision.
-fn exposed_by_policy(session: &Session, id: NodeId, new: &str) -> u64 {
+/// The keys of a primary that only its present policy protects. While no limit is set, no policy evicts anything.
+fn exposed_by_policy(session: &Session, id: NodeId, new: &str, sets_limit: bool) -> u64 {
     let info = session.survey().info(id).filter(|info| !info.is_replica());
-    info.filter(|info| info.evicts() != Evicts::Nothing || info.memory_limit().is_some())
-        .map_or(0, |info| protection::exposed(info, Evicts::of(&new.to_ascii_lowercase()), false))
+    info.filter(|info| {
+        info.evicts() != Evicts::Nothing || info.memory_limit().is_some() || sets_limit
+    })
+    .map_or(0, |info| protection::exposed(info, Evicts::of(&new.to_ascii_lowercase()), false))
 }
 
 fn about_unset_users(session: &mut Session, changes: &[Change]) -> Result<Vec<String>, Failure> {
