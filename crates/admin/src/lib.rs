@@ -29,6 +29,7 @@ pub mod regions;
 pub mod replies;
 mod report;
 pub mod restore;
+pub mod saving;
 pub mod slow_log;
 mod standalone;
 pub mod storage;

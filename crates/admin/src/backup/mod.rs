@@ -24,7 +24,7 @@ use crate::info::Info;
 use crate::operation::{Failure, Outcome, Plan, Session, Task};
 use crate::survey::Survey;
 use manifest::{Manifest, Settings};
-use origin::Origin;
+use origin::{Origin, Shortfall};
 pub use place::Place;
 use series::State;
 use snapshots::Files;
@@ -46,7 +46,10 @@ pub fn backup(
     let settings = settings::collect(session, &mut warnings)?;
     let survey = session.survey();
     if keep.is_none() {
-        require_replaceable(folder, &Origin::of(survey), total(survey, |info| Some(info.keys())))?;
+        let keys = total(survey, |info| Some(info.keys()));
+        require_replaceable(folder, &Origin::of(survey), |it| {
+            Shortfall::of_total(keys, it.keys())
+        })?;
     }
     let source = |owner: &Node| match snapshots::sources(survey, owner).first() {
         Some(replica) if *replica != owner.address => format!("replica {replica}"),
@@ -99,13 +102,18 @@ fn warnings(folder: &Place, keep: Option<NonZeroUsize>) -> Result<Vec<String>, F
     Ok(warnings)
 }
 
-/// Refuses to replace the backup in a folder by one with so many keys, if that would destroy the last copy of its data.
-fn require_replaceable(folder: &Place, origin: &Origin, keys: u64) -> Result<(), Failure> {
+/// Refuses to replace the backup in a folder if that would destroy the last copy of its data.
+fn require_replaceable(
+    folder: &Place,
+    origin: &Origin,
+    shortfall: impl Fn(&Manifest) -> Option<Shortfall>,
+) -> Result<(), Failure> {
     let State::Complete(earlier) = series::state(folder, &folder.names()?)? else { return Ok(()) };
     let held = counted(earlier.keys(), "key");
     let problem = if !origin.has_made(&earlier) && earlier.keys() > 0 {
         format!("{folder} holds a backup of another cluster or server, with {held}.")
-    } else if !origin::replaces(keys, earlier.keys()) {
+    } else if let Some(lost) = shortfall(&earlier) {
+        let (held, keys) = (lost.describe(lost.older_keys), lost.keys);
         format!("{folder} holds a backup of {held}, and the new one would have only {keys}.")
     } else {
         return Ok(());
@@ -143,8 +151,9 @@ fn save(
     let collected = snapshots::collect(session, &mut files).and_then(|shards| {
         let manifest = Manifest::new(created_ms, shards, settings.clone());
         // The source may have been emptied since the plan was made.
+        let shortfall = |older: &Manifest| Shortfall::of(std::slice::from_ref(&manifest), older);
         let checked =
-            keep.map_or_else(|| require_replaceable(folder, &origin, manifest.keys()), |_| Ok(()));
+            keep.map_or_else(|| require_replaceable(folder, &origin, shortfall), |_| Ok(()));
         checked.map(|()| manifest)
     });
     let mut manifest = collected.inspect_err(|_| {

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::manifest::Manifest;
+use super::counted;
+use super::manifest::{Manifest, Shard};
 use crate::survey::Survey;
 
 /// A backup with fewer keys is replaced by any that is not empty.
@@ -58,7 +59,43 @@ fn machine(host: &str) -> String {
     }
 }
 
-/// Whether a backup with so many keys can take the place of an older one. It cannot if the source has been emptied in between.
-pub fn replaces(keys: u64, older_keys: u64) -> bool {
-    older_keys == 0 || (keys > 0 && (older_keys < KEYS_MIN || older_keys / SHRINKING_MAX <= keys))
+/// Why newer backups cannot take the place of an older one: the source, or one of its shards, has been emptied in between.
+pub struct Shortfall {
+    /// The most keys that a newer backup has there.
+    pub keys: u64,
+    pub older_keys: u64,
+    /// The node that sent the older snapshot, if only its shard is concerned.
+    shard: Option<String>,
+}
+
+impl Shortfall {
+    /// Compares the keys of whole backups.
+    pub fn of_total(keys: u64, older_keys: u64) -> Option<Shortfall> {
+        let is_replaced = older_keys == 0
+            || (keys > 0 && (older_keys < KEYS_MIN || older_keys / SHRINKING_MAX <= keys));
+        (!is_replaced).then_some(Shortfall { keys, older_keys, shard: None })
+    }
+
+    /// Compares those of each shard too.
+    pub fn of(newer: &[Manifest], older: &Manifest) -> Option<Shortfall> {
+        let most = |keys: &dyn Fn(&Manifest) -> u64| newer.iter().map(keys).max().unwrap_or(0);
+        let of_shard = |old: &Shard| {
+            let slots = old.slot_set();
+            let keys = most(&|backup| {
+                let shards = backup.shards.iter().filter(|it| it.slot_set().intersects(&slots));
+                shards.fold(0, |sum, shard| sum.saturating_add(shard.keys))
+            });
+            let shard = old.source.split(',').next().map(str::to_owned);
+            Some(Shortfall { shard, ..Shortfall::of_total(keys, old.keys)? })
+        };
+        let mut shards = older.shards.iter().filter(|shard| shard.keys >= KEYS_MIN);
+        Shortfall::of_total(most(&Manifest::keys), older.keys())
+            .or_else(|| shards.find_map(of_shard))
+    }
+
+    /// A number of keys, with the shard that they are in.
+    pub fn describe(&self, keys: u64) -> String {
+        let place = self.shard.as_ref().map(|node| format!(" in the shard of {node}"));
+        counted(keys, "key") + &place.unwrap_or_default()
+    }
 }

@@ -9,9 +9,8 @@ use std::num::NonZeroUsize;
 
 use larder_base::sort::CompactSort;
 
-use super::counted;
 use super::manifest::{self, Manifest};
-use super::origin::{Origin, replaces};
+use super::origin::{Origin, Shortfall};
 use super::place::{DRAFT_ENDING, Names, Place};
 use crate::operation::Failure;
 
@@ -143,14 +142,14 @@ pub fn abort_uploads(folder: &Place, before_ms: i64) -> Result<u64, Failure> {
 }
 
 /// Keeps the new backup and the newest others of its origin, `keep` in all, and deletes the rest of those. One more stays if it is the
-/// last one from before the source was emptied. Reports each step to `note`.
+/// last one from before the source, or one of its shards, was emptied. Reports each step to `note`.
 pub fn prune(
     folder: &Place,
     (origin, new): (&Origin, &Manifest),
     keep: NonZeroUsize,
     note: &mut dyn FnMut(&str),
 ) -> Result<(), Failure> {
-    let (own, mut kept, mut most_keys) = (name(new.created_ms), 1, new.keys());
+    let (own, mut kept) = (name(new.created_ms), vec![new.clone()]);
     for member in members(folder, &folder.names()?)?.iter().filter(|member| member.name != own) {
         match member.state()? {
             State::Complete(other) if !origin.has_made(&other) => {
@@ -159,21 +158,22 @@ pub fn prune(
                     member.folder
                 ));
             }
-            State::Complete(older) if kept < keep.get() => {
-                (kept, most_keys) = (kept + 1, most_keys.max(older.keys()));
-            }
-            State::Complete(older) if !replaces(most_keys, older.keys()) => {
-                note(&format!(
-                    "The backup in {} stays, because it has {} and no newer one has more than {most_keys}.",
-                    member.folder,
-                    counted(older.keys(), "key")
-                ));
-                most_keys = older.keys();
-            }
-            State::Complete(_) => {
-                member.delete()?;
-                note(&format!("Deleted the older backup in {}.", member.folder));
-            }
+            State::Complete(older) if kept.len() < keep.get() => kept.push(older),
+            State::Complete(older) => match Shortfall::of(&kept, &older) {
+                Some(lost) => {
+                    note(&format!(
+                        "The backup in {} stays, because it has {} and no newer one has more than {}.",
+                        member.folder,
+                        lost.describe(lost.older_keys),
+                        lost.keys
+                    ));
+                    kept.push(older);
+                }
+                None => {
+                    member.delete()?;
+                    note(&format!("Deleted the older backup in {}.", member.folder));
+                }
+            },
             State::Unknown(reason) => {
                 note(&format!("{} That folder stays.", unusable(&member.folder, &reason)));
             }

@@ -404,6 +404,7 @@ fn identify(session: &mut Session, names: &[String]) -> Result<Vec<Node>, Failur
 fn reset(session: &mut Session, nodes: &[Node]) -> Result<(), Failure> {
     let addresses: Vec<Address> = nodes.iter().map(|node| node.address.clone()).collect();
     steps::await_quiet(session, &addresses);
+    steps::save(session)?;
     for old in nodes {
         // A node that learns of its removal closes its clients, and so does one that is reset.
         let (node, state) = match session.pool.inspect_alone(&old.address) {

@@ -98,6 +98,8 @@ pub struct Session {
     pub(super) inherited: BTreeMap<NodeId, BTreeMap<String, String>>,
     /// The nodes are to be marked as resizing before the next slot changes its owner.
     pub(super) must_mark_resize: bool,
+    /// Slots have moved since the primaries were last saved.
+    pub(super) has_unsaved_moves: bool,
     /// The command also works on nodes that are outside the window of rolling upgrades.
     pub(super) accepts_any_release: bool,
     survey: Survey,
@@ -142,6 +144,7 @@ impl Session {
             leaving: Vec::new(),
             inherited: BTreeMap::new(),
             must_mark_resize: false,
+            has_unsaved_moves: false,
             accepts_any_release: false,
             seed: seed.clone(),
             guests: Vec::new(),

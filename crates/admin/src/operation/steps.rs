@@ -123,8 +123,17 @@ pub(super) fn execute_and_settle(
         session.wait_until(|survey| conditions::calm(survey, &[]))?;
         // Only the nodes that answered count as calm.
         session.require_inspected(|_| true)?;
+        if session.has_unsaved_moves {
+            save(session)?;
+        }
     }
     Ok(outcome)
+}
+
+/// Saves the primaries that rely on snapshots, because the former owners of their slots will overwrite their own files.
+pub(super) fn save(session: &mut Session) -> Result<(), Failure> {
+    session.has_unsaved_moves = false;
+    crate::saving::save_primaries(session)
 }
 
 /// Runs a plan that may change the set of shards. With `marks`, the nodes get the mark before the first slot changes its owner.
@@ -206,6 +215,7 @@ fn take(session: &mut Session, step: &Step) -> Result<(), Failure> {
     {
         resizing::mark(session, true)?;
     }
+    session.has_unsaved_moves |= matches!(step, Step::Move { .. } | Step::Complete { .. });
     match step {
         Step::Assign { node, slots } => assign(session, *node, slots),
         Step::Join(_) => join(session),

@@ -1,6 +1,6 @@
 //! Whether a target can take the data, and whether a restore would destroy anything there. It must never write.
 
-use larder_base::SlotTable;
+use larder_base::{SlotTable, modules};
 use larder_cluster::layout::Node;
 use larder_config::key_groups;
 use larder_persist::rdb;
@@ -13,9 +13,9 @@ use super::source::Source;
 use super::{Existing, in_batches, now, values};
 use crate::backup::settings::Map;
 use crate::backup::{counted, total};
-use crate::info::Evicts;
+use crate::info::{Evicts, Info};
 use crate::operation::{CROSS_SLOT_WARNING, Failure, Session};
-use crate::{kept, replies};
+use crate::{kept, module_types, replies};
 
 /// Refuses a target that would reject some of the keys, once it has the `planned` options. Returns a warning for each primary that
 /// will evict keys.
@@ -48,6 +48,7 @@ pub fn require_fit(
         warnings.extend(demand.require_room(session, owner)?);
         require_lengths(session, source, owner, planned)?;
         require_features(session.pool.connection(address)?, source)?;
+        survey.info(owner.id).map_or(Ok(()), |info| require_types(owner, info, source))?;
     }
     if rules.is_none()
         && !warnings.is_empty()
@@ -102,6 +103,26 @@ pub fn require_keys(source: &Source, existing: Existing, held: u64) -> Result<()
     Err(Failure::new(problem).advise("Name the subfolder of an older backup. If that is what you want, add --allow-empty-source."))
 }
 
+/// Refuses to empty a shard because its file was not named. Only a backup says which slots its files stand for.
+pub fn require_file_of_each_shard(session: &Session, source: &Source) -> Result<(), Failure> {
+    const KEYS_MIN: u64 = 100;
+    let is_emptied = |owner: &&Node| {
+        session.survey().info(owner.id).is_some_and(|info| info.keys() >= KEYS_MIN)
+            && owner.slots.iter().all(|slot| source.slot_bytes[slot].all == 0)
+    };
+    let applies = source.backups.is_empty() && !source.scope.is_partial();
+    let Some(owner) = session.layout().owners().filter(|_| applies).find(is_emptied) else {
+        return Ok(());
+    };
+    let problem = format!(
+        "The files hold no key of the shard of {}, which would lose its own.",
+        owner.address
+    );
+    Err(Failure::new(problem).advise(
+        "Name a file for each shard, or restore one shard with --shard. If that is what you want, add --allow-empty-source.",
+    ))
+}
+
 fn require_lengths(
     session: &mut Session,
     source: &Source,
@@ -124,8 +145,25 @@ fn require_lengths(
     Ok(())
 }
 
+fn require_types(owner: &Node, info: &Info, source: &Source) -> Result<(), Failure> {
+    let mut kinds = source.types.iter().filter_map(|name| modules::value_type(name));
+    let Some(kind) = kinds.find(|kind| !module_types::reads(info, kind)) else { return Ok(()) };
+    let problem = format!("The files have {}, which {} cannot read.", kind.plural, owner.address);
+    Err(Failure::new(problem).advise("Restore into Larder, or load the module for that type."))
+}
+
 fn require_features(connection: &mut Connection, source: &Source) -> Result<(), Failure> {
     let address = connection.address().clone();
+    // An empty payload is always refused, but only after the user's rights have been checked.
+    let probe = vec![b"RESTORE".as_slice(), &source.longest.1, b"0", b""];
+    let replies = connection.pipeline(&[probe])?;
+    let refusal = replies.first().map_or("", replies::text);
+    if source.keys > source.expired
+        && (refusal.starts_with("NOPERM") || refusal.contains("unknown command"))
+    {
+        let problem = format!("{address} refuses the command that writes the keys: {refusal}");
+        return Err(Failure::new(problem).advise("Log in as a user that may run RESTORE."));
+    }
     if let Some(db) = source.databases.last().filter(|db| **db != 0) {
         let replies =
             connection.pipeline(&[vec!["SELECT", &db.to_string()], vec!["SELECT", "0"]])?;

@@ -12,7 +12,9 @@ pub fn plan(
     existing: Existing,
 ) -> Result<Plan<'static>, Failure> {
     let (mut wanted, mut plan) = (source.indexes.clone(), Plan::default());
-    let replaces = existing == Existing::Replace;
+    // The files of a cluster's nodes hold no indexes, so only a backup can say that there were none.
+    let is_known = !source.backups.is_empty() || !wanted.is_empty();
+    let replaces = existing == Existing::Replace && (is_known || session.layout().is_standalone);
     if wanted.is_empty() && !replaces {
         return Ok(plan);
     }

@@ -212,6 +212,9 @@ fn plan_data<'a>(
     let shards = counted(shards, "shard");
     if !wanted.allows_empty_source {
         checks::require_keys(source, existing, held)?;
+        if existing == Existing::Replace {
+            checks::require_file_of_each_shard(session, source)?;
+        }
     }
 
     let mut plan = Plan { tasks: Vec::new(), warnings: region_warnings };
@@ -277,7 +280,8 @@ fn plan_data<'a>(
     let text = "Wait for the replicas, and check that no primary has changed meanwhile";
     plan.tasks.push(Task::new(text, move |session| {
         confirm(session, &terms, evicted)?;
-        databases::require_unchanged(session, source)
+        databases::require_unchanged(session, source)?;
+        crate::saving::save_primaries(session)
     }));
     Ok(plan)
 }

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use larder_base::SlotTable;
 use larder_cluster::layout::{Address, Node};
+use larder_config::key_groups;
 
 use super::planned::{option, with_policy};
 use super::source::Source;
 use super::{Existing, in_batches, values};
 use crate::backup::settings::Map;
+use crate::info::Evicts;
 use crate::memory::{Amount, Room, mib, share};
 use crate::operation::{Failure, Session};
 
@@ -35,6 +37,7 @@ impl Demand<'_> {
     ) -> Result<Option<String>, Failure> {
         let (address, source) = (&owner.address, self.source);
         let Some(info) = session.survey().info(owner.id) else { return Ok(None) };
+        let evicts_nothing_now = info.evicts() == Evicts::Nothing;
         let info = with_policy(info, self.planned);
         let Some(mut room) = Room::of(&info, session.pool.connection(address)?)? else {
             return Ok(None);
@@ -60,6 +63,20 @@ impl Demand<'_> {
         let Some(needed) = room.exact_limit_needed(incoming).filter(|_| incoming.all > 0) else {
             let (evicted, bound) =
                 (room.evicted(incoming), if is_merge || compresses { "up to" } else { "about" });
+            // A cache that is set up to evict may lose keys, but not a target that only this restore would make one.
+            let is_own_doing = match is_merge {
+                true => evicts_nothing_now || self.planned.contains_key(key_groups::OPTION),
+                false => evicts_nothing_now && !compresses && evicted > incoming.all / 10,
+            };
+            if evicted > 0 && is_own_doing && !self.ignores_size {
+                let problem = format!(
+                    "The keys for {address} need about {size}, which do not fit below its {}. The backup's options would make it evict {}.",
+                    room.limits(),
+                    mib(evicted)
+                );
+                return Err(Failure::new(problem)
+                    .advise("Raise its maxmemory. To accept the eviction, add --ignore-size."));
+            }
             return Ok((evicted > 0).then(|| {
                 format!("Node {address} will evict {bound} {} while it takes {size}.", mib(evicted))
             }));

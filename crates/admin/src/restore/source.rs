@@ -16,7 +16,7 @@ use super::scope::Scope;
 use super::{values, whole};
 use crate::backup::files::{Checksum, Content, Snapshot};
 use crate::backup::manifest::{self, Manifest, Shard};
-use crate::backup::origin::{Origin, replaces};
+use crate::backup::origin::{Origin, Shortfall};
 use crate::backup::series::{self, State};
 use crate::backup::{Place, counted};
 use crate::indexes::Definition;
@@ -47,6 +47,8 @@ pub struct Source {
     pub slot_bytes: SlotTable<Amount>,
     pub databases: BTreeSet<u64>,
     pub has_field_ttl: bool,
+    /// The names of the types of the values.
+    pub types: BTreeSet<&'static str>,
     /// Some keys are cache entries with tags.
     has_tags: bool,
     /// For each database, the slots in which some key has a TTL.
@@ -157,6 +159,7 @@ impl Source {
             unsharded: DatabaseSet::EMPTY,
             databases: BTreeSet::new(),
             has_field_ttl: false,
+            types: BTreeSet::new(),
             has_tags: false,
             slots_with_ttl: BTreeMap::new(),
             all_bytes: 0,
@@ -167,12 +170,34 @@ impl Source {
         };
         let mut listed = Vec::new();
         for place in places {
+            if place.to_string().ends_with(manifest::FILE_NAME) {
+                listed.extend(source.list_named(place)?);
+                continue;
+            }
             match place.is_folder()? {
                 true => listed.extend(source.list(place, target)?),
                 false => listed.push(Listed::plain(place.clone())),
             }
         }
         Ok((source, listed))
+    }
+
+    /// The snapshots of the backup with this manifest, even if newer ones lie in subfolders beside it.
+    fn list_named(&mut self, file: &Place) -> Result<Vec<Listed>, Failure> {
+        let (folder, _) = file.split().map_err(|error| file.failure("read", &error))?;
+        self.locks.extend(folder.lock(File::try_lock_shared)?);
+        match series::state(&folder, &folder.names()?)? {
+            State::Complete(manifest) => Ok(self.choose(folder, manifest)),
+            State::Unknown(reason) => Err(series::unusable(&folder, &reason)),
+            State::Incomplete | State::Empty => Err(series::unusable(&folder, "it is missing")),
+        }
+    }
+
+    fn choose(&mut self, folder: Place, manifest: Manifest) -> Vec<Listed> {
+        let listed = |shard| Listed::of(shard, manifest.unsharded(), &folder);
+        let listed = manifest.shards.iter().map(listed).collect();
+        self.backups.push(Backup { folder, manifest });
+        listed
     }
 
     /// The snapshots of the newest complete backup in a folder, or else its plain RDB files.
@@ -202,10 +227,7 @@ impl Source {
                 }
                 State::Complete(manifest) => {
                     self.compare_with_older(&manifest, if own.is_empty() { &others } else { &own });
-                    let listed = |shard| Listed::of(shard, manifest.unsharded(), &member.folder);
-                    let listed = manifest.shards.iter().map(listed).collect();
-                    self.backups.push(Backup { folder: member.folder, manifest });
-                    return Ok(listed);
+                    return Ok(self.choose(member.folder, manifest));
                 }
                 State::Incomplete => {
                     let skipped = format!("The newer backup in {} is incomplete.", member.folder);
@@ -246,13 +268,15 @@ impl Source {
                 "The folder has backups of several clusters or servers, and the newest is taken. To take another, name it, as in {folder}."
             ));
         }
-        if let Some((older, folder)) =
-            all.iter().find(|(it, _)| !replaces(chosen.keys(), it.keys()))
+        let newest = std::slice::from_ref(chosen);
+        if let Some((lost, folder)) =
+            all.iter().find_map(|(it, folder)| Some((Shortfall::of(newest, it)?, folder)))
         {
             self.warnings.insert(format!(
-                "The newest backup has only {}, and the one in {folder} has {}.",
-                counted(chosen.keys(), "key"),
-                older.keys()
+                "The newest backup has only {}, and an older one has {}. To take that, name {}.",
+                lost.describe(lost.keys),
+                lost.older_keys,
+                folder.join(manifest::FILE_NAME)
             ));
         }
     }
@@ -393,6 +417,7 @@ impl Source {
         }
         let size = values::Size::of(&entry)?;
         self.databases.insert(entry.db);
+        self.types.insert(entry.value.as_ref().type_name());
         self.has_field_ttl |= values::has_field_ttl(&entry.value);
         if let ValueRef::Text(text) = entry.value.as_ref() {
             self.has_tags |= names::of_entry(text).next().is_some();

@@ -239,3 +239,96 @@ fn the_refusal_of_an_edited_aof_names_a_cure_that_works() {
     server.start_again().unwrap();
     assert_eq!(server.ask("DBSIZE"), 310);
 }
+
+#[test]
+fn a_snapshot_whose_keys_are_dropped_after_the_start_is_kept() {
+    let empty = larder().option("repl-diskless-sync-delay", 0).start();
+    let follows = format!("replicaof 127.0.0.1 {}", empty.port);
+    for wrong in ["maxmemory 10mb\nmaxmemory-policy allkeys-lru", &follows] {
+        let folder = Folder::new("dropped");
+        let setup = larder().dir(&folder).option("save", "3600 1");
+        let mut server = setup.start();
+        fill(&server, 10_000, |n| format!("SETRANGE k{n} 2000 v"));
+        server.ask("SAVE");
+        server.kill().unwrap();
+        let mut server = setup.clone().config(wrong).start();
+        until("keys are dropped", || server.ask("DBSIZE") != 10_000);
+        until("the snapshot is kept", || folder.0.join("dump.rdb.unloaded").exists());
+        server.ask("SAVE");
+        server.kill().unwrap();
+        fs::rename(folder.0.join("dump.rdb.unloaded"), folder.0.join("dump.rdb")).unwrap();
+        assert_eq!(setup.start().ask("DBSIZE"), 10_000, "{wrong}");
+    }
+}
+
+#[test]
+fn a_restore_is_saved_at_once_and_deletes_nothing_that_it_cannot_replace() {
+    let source = larder().config("maxmemory 100mb\nmaxmemory-policy allkeys-lru").start();
+    fill(&source, 5000, |n| format!("SETRANGE k{n} 4000 v"));
+    let (backup, folder) = (Folder::new("large"), Folder::new("target"));
+    tool(&source, "backup", &backup, "", true);
+    source.ask("FLUSHALL");
+    tool(&source, "backup", &backup, "--keep 1", true);
+    let spared = backup.0.join("manifest.json").display().to_string();
+
+    let setup = larder().dir(&folder).option("save", "3600 1");
+    let mut target = setup.start();
+    let restore = || run(&["cluster", "restore", &target.address(), &spared, "--replace", "--yes"]);
+    target.ask("SET own 1");
+    for (obstacle, cause, cure) in [
+        ("CONFIG SET maxmemory 12mb", "--ignore-size", "CONFIG SET maxmemory 0"),
+        ("ACL SETUSER default -restore", "NOPERM", "ACL SETUSER default +restore"),
+    ] {
+        target.ask(obstacle);
+        let output = restore();
+        assert!(!output.status.success() && text(&output).contains(cause), "{}", text(&output));
+        assert_eq!(target.ask("GET own"), "1");
+        target.ask(cure);
+    }
+    assert!(restore().status.success());
+    target.kill().unwrap();
+    assert_eq!(setup.start().ask("DBSIZE"), 5000);
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn an_emptied_shard_loses_neither_its_backup_nor_the_others_their_keys_and_indexes() {
+    let (cluster, series) = (larder().cluster(3, 0).start(), Folder::new("shards"));
+    let mut client = cluster.client();
+    (0..900).for_each(|n| _ = client.ask(format!("SET k{n} v")));
+    cluster[0].ask("FT.CREATE names ON HASH SCHEMA name TAG");
+    let keys = || [0, 1, 2].map(|at| cluster[at].ask("DBSIZE"));
+    let before = keys();
+    tool(&cluster[0], "backup", &series, "--keep 1", true);
+    let older = fs::read_dir(&series).unwrap().next().unwrap().unwrap().path();
+    cluster[1].ask("FLUSHALL");
+    assert!(tool(&cluster[0], "backup", &series, "--keep 1", true).contains("in the shard of"));
+
+    let files = fs::read_dir(older).unwrap().map(|it| it.unwrap().path().display().to_string());
+    let files: Vec<String> = files.filter(|name| name.ends_with(".rdb")).collect();
+    let restore = |files: &[String]| {
+        let words =
+            ["cluster", "restore", "--replace", "--yes", &cluster[0].address()].map(str::to_owned);
+        run(&words.iter().chain(files).map(String::as_str).collect::<Vec<_>>())
+    };
+    assert!(text(&restore(&files[..1])).contains("Name a file for each shard"));
+    assert!(restore(&files).status.success());
+    assert_eq!(keys(), before);
+    assert_eq!(cluster[0].ask("FT._LIST").texts(), ["names"]);
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn moved_keys_are_saved_before_their_former_node_is_reset() {
+    let cluster = larder().option("save", "3600 1").cluster(3, 0).start();
+    let mut client = cluster.client();
+    (0..300).for_each(|n| _ = client.ask(format!("SET k{n} v")));
+    (0..3).for_each(|at| _ = cluster[at].ask("SAVE"));
+    let (seed, old) = (cluster[0].address(), cluster[2].address());
+    let output = run(&["cluster", "remove", &seed, &old, "--shards", "2", "--yes"]);
+    assert!(output.status.success(), "{}", text(&output));
+    for at in 0..2 {
+        assert_eq!(cluster[at].figure("rdb_saves"), 2);
+        assert_eq!(cluster[at].figure("rdb_changes_since_last_save"), 0);
+    }
+}

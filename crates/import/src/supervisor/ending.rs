@@ -4,12 +4,14 @@
 use std::time::{Duration, Instant};
 
 use larder_admin::operation::Failure;
+use larder_admin::saving;
 
 use super::{Supervisor, TICK, stopped_early};
 use crate::activity::Verdict;
 use crate::fence::Closure;
 use crate::plan::{self, Method};
-use crate::stop::Result;
+use crate::side::is_memcached;
+use crate::stop::{Result, Stop};
 
 /// After Ctrl-C, the workers have so long to confirm that the source has stayed quiet.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -107,8 +109,19 @@ impl Supervisor<'_, '_> {
             && self.job.fence.closure() == Some(&Closure::ClientWrote)
     }
 
+    /// The source is retired next. The copy is complete without this, so a failure is only reported.
+    fn save_target(&mut self) {
+        for shard in self.plan.target_shape.shards.iter().filter(|it| !is_memcached(&it.info)) {
+            let connection = self.plan.target.connection(shard).map_err(Stop::into_failure);
+            if let Err(failure) = connection.and_then(|it| saving::save(it, self.operator)) {
+                self.operator.note(&format!("Warning: {failure}"));
+            }
+        }
+    }
+
     /// Prints the last line of an import that has not failed.
     pub(super) fn sum_up(&mut self, copied: Option<&str>, is_stale: bool) -> Ending {
+        self.save_target();
         let mut gaps = Vec::new();
         if is_stale {
             gaps.push("the source's latest writes (--allow-stale)".to_owned());
