@@ -17,6 +17,7 @@ from unittest import mock
 import django.conf
 import redis
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from django.contrib.sessions.backends.cache import SessionStore as StoredSession
 from django.contrib.sessions.backends.signed_cookies import SessionStore
 from django.core.cache import cache, caches
 from django.core.cache.backends.redis import RedisCache
@@ -277,6 +278,40 @@ class Pages(unittest.TestCase):
             cookies = ["", *(f"{name}={it.session_key}" for it in sessions)]
             pages = [{get(cookie=f"visitor={next(numbers)}; {own}") for _ in range(3)} for own in cookies]
             assert list(map(len, pages)) == [1, 1, 1] and len(set().union(*pages)) == 3
+
+    def test_a_page_varies_on_whatever_it_reads_of_its_visitor(self) -> None:
+        for name, read in [
+            ("REMOTE_ADDR", lambda it: it.META["REMOTE_ADDR"]),
+            ("GEOIP_CITY", lambda it: it.META["GEOIP_CITY"]),
+            ("HTTP_X_KEY", lambda it: it.environ["HTTP_X_KEY"]),
+            ("HTTP_X_KEY", lambda it: dict(it.META.items())["HTTP_X_KEY"]),
+        ]:
+            view = cache_page(600, key_prefix=next(names))(lambda request, read=read: HttpResponse(f"{read(request)} {next(numbers)}"))
+            responses = [view(RequestFactory().get("/", **{name: it})) for it in "abab"]
+            assert [it.content[:1] for it in responses] == [b"a", b"b"] * 2 and len({it.content for it in responses}) == 2
+            assert all("private" in it["Cache-Control"] or it["Vary"] == "X-Key" for it in responses)
+
+    def test_a_page_follows_the_key_and_the_content_of_its_session(self) -> None:
+        def visit(view: Any, session: Any) -> str:
+            request = RequestFactory().get("/")
+            request.session = StoredSession(session.session_key)
+            return view(request).content.decode()
+
+        by_key, by_content, shared = (
+            cache_page(600, key_prefix=next(names))(lambda request, read=read: HttpResponse(f"{read(request.session)} {next(numbers)}"))
+            for read in [lambda it: it.session_key, lambda it: it.get("team"), bool]
+        )
+        ann, bob = StoredSession(), StoredSession()
+        for session in [ann, bob]:
+            session.create()
+            assert visit(by_key, session) == visit(by_key, session) and visit(by_key, session).startswith(session.session_key)
+        assert visit(shared, ann) == visit(shared, bob)
+        for team in ["red", "blue"]:
+            ann["team"] = team
+            ann.save()
+            assert visit(by_content, ann) == visit(by_content, ann) and visit(by_content, ann).startswith(team)
+        ann.delete()
+        assert visit(by_content, ann).startswith("None")
 
     def test_a_hit_tells_other_caches_that_it_depends_on_cookies(self) -> None:
         view = cache_page(600, key_prefix=next(names))(lambda request: HttpResponse(request.COOKIES.get("theme")))

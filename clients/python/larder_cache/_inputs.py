@@ -1,6 +1,6 @@
 """Records which cookies and headers a view reads, so that its page varies on those, on its user, and on nothing else.
 
-An input is named like a key of `request.META`, or `cookie:NAME`, or `session`, or `user`.
+An input is named like a key of `request.META`, or `cookie:NAME`, or `session`, or `user`, or `meta` for all keys of `request.META`.
 """
 
 from collections.abc import Callable
@@ -8,18 +8,22 @@ from functools import cached_property
 from typing import Any
 
 from django.conf import settings
+from django.contrib.sessions.backends.base import SessionBase
 from django.http.request import HttpHeaders
 from django.utils.functional import SimpleLazyObject
 
 ALL_COOKIES = "HTTP_COOKIE"
 AUTHORIZATION = "HTTP_AUTHORIZATION"
 USER = "user"
+ALL_META = "meta"
+# These keys of `request.META` describe the URL, which is part of a page's key, or the server, or something that no stored page depends on.
+IMPERSONAL = ("SERVER_", "SCRIPT_", "PATH_", "QUERY_STRING", "REQUEST_METHOD", "CONTENT_", "CSRF_")
 NOBODY = ("nobody",)
 
 
 def is_credential(name: object) -> bool:
-    """Whether a key of `request.META` may tell visitors apart. The host is part of a page's key."""
-    return isinstance(name, str) and name != "HTTP_HOST" and name.startswith(("HTTP_", "REMOTE_USER", "SSL_CLIENT_"))
+    """Whether a key of `request.META` may tell visitors apart, as a header, an address or a variable of the web server does."""
+    return isinstance(name, str) and name != "HTTP_HOST" and name.isupper() and not name.startswith(IMPERSONAL)
 
 
 def identity(user: Any, token: Any) -> tuple[str, ...] | None:
@@ -61,6 +65,16 @@ for _method in ("__iter__", "__len__", "__repr__", "__eq__", "__or__", "__ror__"
     watch(_method, False)
 
 
+def watched_session_key(session: Any) -> Any:
+    """Django does not count a read of the key as an access, but a view may look a visitor's rows up by it."""
+    for read in getattr(session, "_larder_reads", ()):
+        read.add("session")
+    return session._session_key
+
+
+SessionBase.session_key = property(watched_session_key)
+
+
 class WatchedHeaders(HttpHeaders):
     def __init__(self, headers: Any, read: set[str]) -> None:
         self._store, self.sets = headers._store, [*getattr(headers, "sets", ()), read]
@@ -81,12 +95,25 @@ class Inputs:
         # Copying a watched dictionary in this way is no read.
         self.meta, self.cookies = dict(dict.items(request.META)), dict(dict.items(request.COOKIES))
         # The key also covers a middleware that takes it from another cookie or from a header.
-        self.session = getattr(getattr(request, "session", None), "session_key", None), self.cookies.get(settings.SESSION_COOKIE_NAME)
+        session = getattr(request, "session", None)
+        key = session._session_key if isinstance(session, SessionBase) else getattr(session, "session_key", None)
+        self.session = key, self.cookies.get(settings.SESSION_COOKIE_NAME)
         self.login = getattr(request, "user", None), getattr(request, "auth", None)
 
     @cached_property
     def user(self) -> tuple[str, ...] | None:
         return identity(*self.login)
+
+    @cached_property
+    def session_content(self) -> list[Any]:
+        """A session keeps its key when it changes or ends. Loading it for this comparison is no access by the view."""
+        if not self.session[0] or not isinstance(session := self.request.session, SessionBase):
+            return []
+        accessed, reads = session.accessed, vars(session).pop("_larder_reads", [])
+        try:
+            return list(session.items())
+        finally:
+            session.accessed, session._larder_reads = accessed, reads
 
     def has_hidden_login(self) -> bool:
         """Whether the view has logged a user in by something that the next look-up will not compare."""
@@ -102,14 +129,21 @@ class Inputs:
             return self.user
         if name.startswith("cookie:"):
             return [self.cookies.get(name.removeprefix("cookie:"))]
-        return self.session if name == "session" else self.meta.get(name)
+        if name == ALL_META:
+            return sorted(it for it in self.meta.items() if is_credential(it[0]) and it[0] != "REMOTE_PORT")
+        return (*self.session, *self.session_content) if name == "session" else self.meta.get(name)
 
     def watch(self) -> None:
         request, read = self.request, self.read
         request.headers = WatchedHeaders(request.headers, read)
         request.COOKIES = Watched(request.COOKIES, lambda name: read.add(ALL_COOKIES if name is None else f"cookie:{name}"))
-        request.META = Watched(request.META, lambda name: read.add(name or ALL_COOKIES) if name is None or is_credential(name) else None)
+        is_environ = getattr(request, "environ", None) is request.META
+        request.META = Watched(request.META, lambda name: read.update([ALL_META, ALL_COOKIES] if name is None else filter(is_credential, [name])))
+        if is_environ:
+            request.environ = request.META
+        if isinstance(session := getattr(request, "session", None), SessionBase):
+            session._larder_reads = [*getattr(session, "_larder_reads", ()), read]
 
     def used(self) -> list[str]:
         session = ["session"] if getattr(getattr(self.request, "session", None), "accessed", False) else []
-        return [*session, *sorted(it for it in self.read if ALL_COOKIES not in self.read or not it.startswith("cookie:"))]
+        return [*session, *sorted(it for it in self.read.difference(session) if ALL_COOKIES not in self.read or not it.startswith("cookie:"))]

@@ -240,7 +240,7 @@ class Visit:
         if headers := [header_of(it) for it in used if it.startswith(("HTTP_", "cookie:", "session"))]:
             patch_vary_headers(response, list(dict.fromkeys(headers)))
         is_hidden = not is_public and self.inputs.has_hidden_login()
-        if not is_public and (is_hidden or self.inputs.user != NOBODY):
+        if not is_public and (is_hidden or self.inputs.user != NOBODY or len(headers) < len(used)):
             patch_cache_control(response, private=True)
         if verdict.ttl > 0 and not is_hidden and (stamp := self.stamp()):
             names = list(dict.fromkeys([*verdict.headers, *used, *([] if is_public else [AUTHORIZATION, USER]), STAMPED + stamp]))
