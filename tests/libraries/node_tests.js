@@ -142,6 +142,24 @@ test("an outer value inherits the tags of its parts, in its local copy and while
   await local.close();
 });
 
+test("an outer value inherits the tags of a part that has failed", async () => {
+  const [parts, pages] = ["failed", "catching"].map((name) => new Cache(client, name, { ...patient, maxWait: 600 }));
+  for (const tag of ["named", "added"]) {
+    const { waits } = parts.stats();
+    async function missing(_, { addTags }) {
+      addTags("added");
+      await until(() => parts.stats().waits > waits);
+      throw new Error("no row");
+    }
+    // One page runs the loader, and the other gets its error.
+    const page = () => parts.getOrLoad("k", missing, { ...policy, tags: ["named"] }).catch(() => "not found");
+    await Promise.all(["a", "b"].map((key) => pages.getOrLoad(key, page, policy)));
+    deepEqual([await pages.get("a"), await pages.get("b")], ["not found", "not found"]);
+    await parts.invalidateTags(tag);
+    deepEqual([await pages.get("a"), await pages.get("b")], [undefined, undefined]);
+  }
+});
+
 test("a hook surrounds each refresh in the background", async () => {
   const [memory, request] = [new MemoryClient(), new AsyncLocalStorage()];
   const cache = new Cache(memory, "c", { maxWait: 600, backgroundRefresh: true, aroundRefresh: (refresh) => request.run("own", refresh) });

@@ -7,7 +7,8 @@ import threading
 import time
 import unittest
 from collections import OrderedDict
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from datetime import UTC, date, datetime, timedelta
 from datetime import time as time_of_day
 from decimal import Decimal
@@ -216,6 +217,28 @@ class Tags(unittest.TestCase):
                 assert [pages.get(key) for key in range(5)] == [None] * 5
                 user.allow()
                 until(lambda: not parts._engine.store.backlog.groups)
+
+    def test_an_outer_value_inherits_those_of_a_part_that_has_failed(self):
+        parts, pages = (Cache(server().client, next(names), max_wait=600) for _ in range(2))
+
+        def missing(_):
+            add_tags("added")
+            until(lambda: parts.stats()["waits"] > waits)
+            raise KeyError
+
+        def page(_):
+            with suppress(KeyError):
+                return parts.get_or_load("k", missing, ttl=600, tags=["named"])
+            return "not found"
+
+        for tag in ["named", "added"]:
+            waits = parts.stats()["waits"]
+            # One page runs the loader, and the other gets its error.
+            with ThreadPoolExecutor() as pool:
+                list(pool.map(lambda key: pages.get_or_load(key, page, ttl=600), "ab"))
+            assert pages.get("a") == pages.get("b") == "not found"
+            parts.invalidate_tags(tag)
+            assert pages.get("a") is pages.get("b") is None
 
     def test_an_invalidation_after_the_read_of_a_part_refuses_the_outer_value(self):
         parts, pages = (Cache(server().client, next(names)) for _ in range(2))

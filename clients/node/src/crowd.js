@@ -29,7 +29,7 @@ class Crowd {
   /** When a load of this process last took or ended a lease, which outdates earlier replies. */
   changedAt = -Infinity;
   result = empty("busy");
-  /** @type {{error: unknown, validAt: number} | undefined} */
+  /** @type {{error: unknown, validAt: number, tags: string[], inherited: Set<string>} | undefined} */
   failure;
 
   /** @param {() => void} onEmpty */

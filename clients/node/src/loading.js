@@ -23,6 +23,21 @@ function handed(parts, entry, call) {
   return entry;
 }
 
+/**
+ * A caller that catches the error of a load may cache what it builds instead, which depends on the same tags.
+ * @param {Parts} parts @param {readonly string[]} own @param {Iterable<string>} inherited
+ */
+function handTags(parts, own, inherited = []) {
+  for (const load of outerLoads()) {
+    for (const tag of inherited) load.inherited.add(tag);
+    try {
+      for (const tag of parts.scoped([...own])) load.inherited.add(tag);
+    } catch {
+      // An invalid tag may be the cause of that error.
+    }
+  }
+}
+
 /** Whether a hit that another caller has read is of use. That caller may have given `stale`, or may have needed no tags. @param {Call} call @param {Item["entry"]} entry */
 const accepts = (call, entry) => entry.validAt > call.began && (!entry.isStale || Boolean(call.stale)) && (Boolean(entry.tags) || !outerLoads().length);
 
@@ -50,6 +65,8 @@ class Load {
   isDone = false;
   /** The tags of the cached values that the loader has read, with their scopes. @type {Set<string>} */
   inherited = new Set();
+  /** The call's tags, and those that the loader has added. @type {string[]} */
+  #tags;
   #isBackground = false;
   /** @type {Load[]} */
   #outer = outerLoads();
@@ -65,6 +82,7 @@ class Load {
   constructor(parts, call, items, hasPermit) {
     this.parts = parts;
     this.call = call;
+    this.#tags = [...call.tags];
     this.items = items.map((item) => ({ ...item, began: Infinity, abortUnlessWanted: () => this.#abortUnlessWanted() }));
     this.names = new Set(items.map(({ name }) => name));
     this.hasPermit = hasPermit;
@@ -136,9 +154,10 @@ class Load {
     } catch (error) {
       for (const { name, entry } of this.items) if (entry.state === "hit") store.rest(name);
       store.count("loadErrors");
+      if (!this.#isBackground) handTags(this.parts, this.#tags);
       // The waiters must have the error before the release lets one of them take the lease.
       const [{ crowd, began }] = this.items;
-      if (this.#sharesError && began < Infinity && !isCancellation(error)) crowd.failure = { error, validAt: began };
+      if (this.#sharesError && began < Infinity && !isCancellation(error)) crowd.failure = { error, validAt: began, tags: this.#tags, inherited: this.inherited };
       await this.#release();
       throw error;
     } finally {
@@ -173,7 +192,7 @@ class Load {
     if (items.some(({ entry }) => entry.lease || entry.state === "busy" || entry.state === "down")) store.count("fallbacks");
     const validAt = now();
     for (const item of items) item.began = validAt;
-    const tags = [...call.tags];
+    const tags = this.#tags;
     const keys = items.map(({ key }) => key);
     // Awaiting within the context extends it to query builders, which start their work in `then`.
     const load = async () => await call.loader(call.isBatch ? keys : keys[0], { addTags: (...more) => void tags.push(...more), signal: this.#controller.signal });
@@ -210,4 +229,4 @@ class Load {
   }
 }
 
-module.exports = { Load, accepts, handed, outerLoads };
+module.exports = { Load, accepts, handTags, handed, outerLoads };

@@ -2,7 +2,7 @@
 "use strict";
 const { Crowd, Waiter } = require("./crowd.js");
 const { CacheTimeout } = require("./errors.js");
-const { Load, accepts, handed, outerLoads } = require("./loading.js");
+const { Load, accepts, handTags, handed, outerLoads } = require("./loading.js");
 const { empty, ownsLease } = require("./store.js");
 const { POLL, now, unlessAborted } = require("./waiting.js");
 
@@ -33,6 +33,7 @@ class Miss {
 
   /** @param {Item[]} items */
   async values(items) {
+    handTags(this.parts, this.call.tags);
     try {
       for (const item of items) this.#join(item);
       while (this.#places.size) {
@@ -96,6 +97,7 @@ class Miss {
       const hasResult = accepts(this.call, crowd.result);
       if (!hasResult && crowd.failure && crowd.failure.validAt > began && !isBatch) {
         if (reply) void this.parts.store.release(name, reply);
+        handTags(this.parts, crowd.failure.tags, crowd.failure.inherited);
         throw crowd.failure.error;
       }
       if (reply && this.#mustLoad(reply)) {

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from ._options import Settings
+from ._parts import Parts
 from ._runtime import now
 from ._store import Entry
 
@@ -47,6 +48,7 @@ class Crowd:
     changed_at: float = -math.inf
     result: Entry = field(default_factory=lambda: Entry("busy"))
     error: Exception | None = None
+    error_parts: Parts | None = None
     error_valid_at: float = -math.inf
 
     def wake(self) -> None:

@@ -10,6 +10,7 @@ import math
 import os
 import threading
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
@@ -92,6 +93,14 @@ class Engine:
         if builders():
             bequeath([*(entry.tags or ()), *self.scoped(call.tags if call else ())])
         return entry
+
+    def hand_tags(self, own: Iterable[str], inherited: Iterable[str] = ()) -> None:
+        """A caller that catches the error of a load may cache what it builds instead, which depends on the same tags."""
+        if builders():
+            bequeath(inherited)
+            # An invalid tag may be the cause of that error.
+            with suppress(TypeError, ValueError):
+                bequeath(self.scoped(own))
 
     async def kept(self, local: Local, name: str, ttl: float) -> Entry | None:
         # A notice may still be on its way, and a loader would store what it builds from the old copy for a whole TTL.

@@ -122,11 +122,12 @@ class Load:
             return loaded
         except BaseException as error:
             self.keep()
+            self.engine.hand_tags(self.parts.own)
             # The waiters must have the error before the release lets one of them take the lease.
             if isinstance(error, Exception) and self.shares_error:
                 with self.engine.lock:
                     for crowd, running in self.places.values():
-                        crowd.error, crowd.error_valid_at = error, min(running.began, now())
+                        crowd.error, crowd.error_parts, crowd.error_valid_at = error, self.parts, min(running.began, now())
             self.store.rest(name for name, entry in self.entries.items() if entry.state == "hit")
             self.store.count("load_errors")
             await self.store.release(self.entries)

@@ -29,6 +29,7 @@ class Miss:
 
     async def values(self, replies: dict[str, Entry]) -> dict[str, Any]:
         values: dict[str, Any] = {}
+        self.engine.hand_tags(self.call.tags)
         try:
             self.join(replies)
             while self.waiters:
@@ -94,6 +95,8 @@ class Miss:
             if not has_result and crowd.error and crowd.error_valid_at > self.call.began and not self.call.is_batch:
                 if reply and reply.owns_lease():
                     self.unused.append(Orphan(name, reply.token))
+                if parts := crowd.error_parts:
+                    self.engine.hand_tags(parts.own, parts.inherited)
                 raise crowd.error
             if has_result and not (reply and self.must_load(reply)):
                 found[name] = crowd.result

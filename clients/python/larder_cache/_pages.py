@@ -175,6 +175,7 @@ class Visit:
         try:
             yield
         except BaseException as error:
+            self.renders.engine.hand_tags(self.parts.own)
             self.abandon(isinstance(error, Http404), is_async)
             raise
 
