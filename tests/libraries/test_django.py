@@ -477,6 +477,13 @@ class Deletions(unittest.TestCase):
                 assert one.add(key, "mine") and one.delete(key) and other.add(key, "next")
             assert one.get(key) == "next"
 
+    def test_a_repetition_at_the_commit_deletes_what_another_thread_has_set_before_it(self) -> None:
+        for (one, _), delete in itertools.product(backends(), DELETIONS):
+            with transaction.atomic():
+                delete(one, "k")
+                elsewhere(lambda one=one: one.set("k", "the old row"))
+            assert one.get("k") is None
+
     def test_each_is_queued_after_a_failure_and_spares_the_same(self) -> None:
         cases = [(*backend, delete) for delete in DELETIONS for backend in backends()]
         for one, user, delete in cases:

@@ -295,11 +295,11 @@ class Engine:
         """Until a transaction commits, other callers still load the old rows. The frameworks have transactions only on threads."""
         if items and isinstance(self.runtime, Threads):
             for after in open_transactions():
-                after(functools.partial(self.repeat, group, items, self.store.backlog.writes.since()))
+                after(functools.partial(self.repeat, group, items, self.store.backlog.writes.since(is_in_transaction=True)))
 
     def repeat(self, group: Group, items: Sequence[str], since: Since) -> None:
         """Never raises, because the transaction has ended."""
-        backlog = self.store.backlog
+        backlog, since.visible_at = self.store.backlog, now()
         # Each further try would hold the request for as long as the first.
         is_down = self.store.failures and now() < self.store.paused_until
         done = set() if is_down else set(finish(backlog.send(self.store, group, dict.fromkeys(items, since))))

@@ -4,7 +4,7 @@ import math
 import threading
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 from weakref import WeakSet
 
 from ._globs import matching
@@ -18,11 +18,21 @@ LOCKS_MAX = 20_000
 class Since:
     """The time of a deletion that will be repeated. Writes are recorded only while such an object lives."""
 
-    def __init__(self) -> None:
-        self.time = now()
+    def __init__(self, is_in_transaction: bool) -> None:
+        self.time, self.thread = now(), threading.get_ident()
+        # Until the deletion's transaction has ended, other threads still read and cache the old rows.
+        self.visible_at = math.inf if is_in_transaction else self.time
+
+    def precedes(self, write: "Write | None") -> bool:
+        return write is not None and write.began > (self.time if write.thread == self.thread else self.visible_at)
 
 
-def remember(times: OrderedDict[str, float], name: str, time: float, limit: int) -> None:
+class Write(NamedTuple):
+    began: float
+    thread: int
+
+
+def remember(times: OrderedDict[str, T], name: str, time: T, limit: int) -> None:
     times[name] = time
     times.move_to_end(name)
     if len(times) > limit:
@@ -32,8 +42,8 @@ def remember(times: OrderedDict[str, float], name: str, time: float, limit: int)
 class Writes:
     def __init__(self) -> None:
         self.deletions: WeakSet[Since] = WeakSet()
-        # When the last successful write of each key began.
-        self.written: OrderedDict[str, float] = OrderedDict()
+        # The last successful write of each key.
+        self.written: OrderedDict[str, Write] = OrderedDict()
         self.locks: OrderedDict[str, float] = OrderedDict()
         self.reset()
 
@@ -41,9 +51,9 @@ class Writes:
         self.lock = threading.Lock()
         self.running: Counter[str] = Counter()
 
-    def since(self) -> Since:
+    def since(self, is_in_transaction: bool = False) -> Since:
         with self.lock:
-            self.deletions.add(since := Since())
+            self.deletions.add(since := Since(is_in_transaction))
         return since
 
     def begin(self, name: str) -> float:
@@ -59,7 +69,7 @@ class Writes:
             if not self.deletions:
                 self.written.clear()
             elif is_written:
-                remember(self.written, name, began, WRITES_MAX)
+                remember(self.written, name, Write(began, threading.get_ident()), WRITES_MAX)
 
     def record(self, name: str, write: Callable[[], T], is_lock: bool) -> T:
         """Runs a write whose result tells whether it has succeeded."""
@@ -86,9 +96,9 @@ class Writes:
             return matching(pattern, self.locks)
 
     def spares(self, name: str, since: Since) -> bool:
-        return name in self.locks or self.written.get(name, -math.inf) > since.time
+        return name in self.locks or since.precedes(self.written.get(name))
 
     def spared_by(self, pattern: str, since: Since) -> set[str]:
         with self.lock:
-            names = [*self.locks, *self.running, *(name for name, time in self.written.items() if time > since.time)]
+            names = [*self.locks, *self.running, *(name for name, write in self.written.items() if since.precedes(write))]
         return set(matching(pattern, names))
