@@ -83,6 +83,19 @@ with app.app_context():
     db.session.add_all(Product(id=it, price=0) for it in range(1, 100))
     db.session.commit()
 """
+FLASK_EARLY = """
+from concurrent.futures import ThreadPoolExecutor
+
+def visit(number):
+    return ThreadPoolExecutor().submit(lambda: app.test_client().get(f"/{number}").text).result()
+
+with app.app_context():
+    price.invalidate(1)
+    db.get_or_404(Product, 1).price = 2
+    assert visit(1) == "0.00"
+    db.session.commit()
+assert visit(1) == "2.00"
+"""
 ENDING = """
 import contextlib, os, redis.asyncio
 from larder_cache import AsyncCache, Cache, CacheError
@@ -212,6 +225,13 @@ class Postgres(unittest.TestCase):
             print(f"{it.name}: {it.counts.total()} reads and {it.prices.total()} saves in {SECONDS} s, none failed and none stale")
             assert it.counts.total() > SECONDS and it.prices.total() > SECONDS / 10
         print(f"{larder.client.info('stats')['cache_loads']} loads")
+
+    def test_an_invalidation_before_a_sessions_first_statement_is_repeated_at_its_commit(self):
+        env = {
+            "PYTHONPATH": str(project() / "packages"), "LARDER_URL": f"redis://127.0.0.1:{Server().port}",
+            "FLASK_SQLALCHEMY_DATABASE_URI": f"postgresql+psycopg://test@127.0.0.1:{postgres()}/postgres",
+        }
+        subprocess.run([sys.executable, "-c", FLASK_TABLE + FLASK_EARLY], cwd=project(), env=env, check=True)
 
     def test_a_shutdown_sends_the_queued_invalidations_or_logs_their_loss(self):
         commands = ["gunicorn ending:wsgi --bind 127.0.0.1:", "gunicorn ending:wsgi -k gevent --preload --bind 127.0.0.1:", "uvicorn ending:asgi --lifespan off --port "]

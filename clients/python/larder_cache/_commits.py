@@ -5,6 +5,9 @@ from contextlib import ExitStack
 from importlib import import_module
 from typing import Any
 
+# A program may keep one application context for ever, and never commit in it.
+EARLY_MAX = 1000
+
 
 class Hook:
     """Runs its work at most once."""
@@ -65,12 +68,23 @@ def after_django(connection: Any, work: Callable[[], None]) -> None:
 
 
 def after_sqlalchemy(session: Any, work: Callable[[], None]) -> None:
+    """A session begins its transaction only with its first statement. Work from before that runs if the session commits later."""
     if "larder_pending" not in session.info:
         pending: list[Callable[[], None]] = session.info.setdefault("larder_pending", [])
+        early: list[Callable[[], None]] = session.info.setdefault("larder_early", [])
+
+        def after_commit(_: Any) -> None:
+            pending.extend(early)
+            early.clear()
 
         def after_end(_: Any, transaction: Any) -> None:
             if not transaction.parent:
                 run_all(pending)
 
-        import_module("sqlalchemy.event").listen(session, "after_transaction_end", after_end)
-    session.info["larder_pending"].append(work)
+        listen = import_module("sqlalchemy.event").listen
+        listen(session, "after_commit", after_commit)
+        listen(session, "after_transaction_end", after_end)
+    if session.in_transaction():
+        session.info["larder_pending"].append(work)
+    elif len(session.info["larder_early"]) < EARLY_MAX:
+        session.info["larder_early"].append(work)

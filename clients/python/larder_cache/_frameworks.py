@@ -28,9 +28,8 @@ def open_transactions() -> Sequence[Callable[[Callable[[], None]], None]]:
     connections = django_connections()
     opened = [it for it in connections.all(initialized_only=True) if it.connection] if connections else []
     found = [functools.partial(after_django, it) for it in opened if it.in_atomic_block or not it.autocommit]
-    extension = (app := flask_app()) and app.extensions.get("sqlalchemy")
-    if extension and extension.session.registry.has() and (session := extension.session()).in_transaction():
-        found.append(functools.partial(after_sqlalchemy, session))
+    if extension := (app := flask_app()) and app.extensions.get("sqlalchemy"):
+        found.append(functools.partial(after_sqlalchemy, extension.session()))
     return found
 
 
