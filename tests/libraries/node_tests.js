@@ -109,7 +109,8 @@ test("a server that reports no tags is asked once", async () => {
 });
 
 test("a cached function is refused if its calls would share a key", async () => {
-  const cache = new Cache(new MemoryClient(), "c");
+  const memory = new MemoryClient();
+  const cache = new Cache(memory, "c");
   const orders = (user, page = 1) => `${user} ${page}`;
   await rejects(cache.cached(orders, (_, page) => ({ key: `a${page}`, ...policy }))("ann", 1), /omits argument 0.*ignore: \[0\]/);
   await rejects(cache.cached(orders, (user) => ({ key: `b${user}`, ...policy }))("ann", 2), /omits argument 1/);
@@ -118,6 +119,34 @@ test("a cached function is refused if its calls would share a key", async () => 
   const [title, price] = [(id) => `title ${id}`, (id) => id * 2].map((fn) => cache.cached(fn, (id) => ({ key: id, ...policy })));
   deepEqual(await Promise.all([7, 8].map(title)), ["title 7", "title 8"]);
   await rejects(price(7), /same key as another/);
+  const twin = new Cache(memory, "c").cached((id) => `twin ${id}`, (id) => ({ key: id, ...policy }));
+  await rejects(twin(7), /same key as another/);
+  await rejects(cache.cached(String, (query) => ({ key: `e${query}`, ...policy }))({ page: 1 }), /object Object/);
+});
+
+test("arguments cannot run into each other, or reach the key of another function", async () => {
+  for (const [keyOf, first, second, isCached] of [
+    [(a, b) => `${a}:${b}`, ["x", "y:z"], ["x:y", "z"], true],
+    [(a, b) => `${a}${b}`, [1, 23], [12, 3], false],
+    [({ a, b }) => `${a.toLowerCase()}:${b}`, [{ a: "x", b: "y:z" }], [{ a: "x:y", b: "z" }], true],
+    [(a) => `k${a}`, [null], ["null"], true],
+    [(a) => `k${a}`, [["x", "y"]], [["x,y"]], true],
+    [(a) => `k${a}`, [new Date(0)], [new Date(1)], true],
+  ]) {
+    const cache = new Cache(new MemoryClient(), "c", patient);
+    const read = cache.cached((...args) => args, (...args) => ({ key: keyOf(...args), ...policy }));
+    deepEqual([await read(...first), await read(...second), await read(...first), cache.stats().hits > 0], [first, second, first, isCached]);
+  }
+  for (const keyOf of [(...args) => JSON.stringify(args), (a, b) => `${encodeURIComponent(a)}:${encodeURIComponent(b)}`]) {
+    const cache = new Cache(new MemoryClient(), "c", patient);
+    await cache.cached((a, b) => [a, b], (a, b) => ({ key: keyOf(a, b), ...policy }))('x:","y', ["y,z"]);
+    equal(cache.stats().loads, 1);
+  }
+  const users = new Cache(new MemoryClient(), "user", patient);
+  const profile = users.cached(() => "profile", (name) => ({ key: name, ...policy }));
+  const phone = users.cached(() => "phone", (name) => ({ key: `${name}:phone`, ...policy }));
+  deepEqual([await profile("ada:phone"), await phone("ada"), await profile("ada:phone"), await profile("bob:x")], ["profile", "phone", "profile", "profile"]);
+  deepEqual([await users.get("ada:phone"), await users.get("bob:x")], ["phone", "profile"]);
 });
 
 test("an outer value inherits the tags of its parts, in its local copy and while their invalidation is queued", async () => {

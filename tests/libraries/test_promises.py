@@ -192,6 +192,29 @@ class Templates(unittest.TestCase):
         read = self.cache.cached("{a}:{b}", ttl=600)(lambda a, b: [a, b])
         with self.assertLogs("larder_cache"):
             assert [read("x", "y:z"), read("x:y", "z")] == [["x", "y:z"], ["x:y", "z"]]
+            assert [read(None, 1), read("None", 1)] == [[None, 1], ["None", 1]]
+
+    def test_an_argument_cannot_reach_the_key_of_another_function(self):
+        client = MemoryClient()
+        users, emails = Cache(client, "user"), Cache(client, "user:email")
+        profile = users.cached("{name}", ttl=600)(lambda name: "profile")
+        others = {
+            "ada:phone": lambda: users.cached("{name}:phone", ttl=600)(lambda name: "phone")("ada"),
+            "count": lambda: users.cached("count", ttl=600)(lambda: "count")(),
+            "email:ada": lambda: emails.cached("{name}", ttl=600)(lambda name: "email")("ada"),
+        }
+        with self.assertLogs("larder_cache"):
+            for name, other in others.items():
+                assert other() == users.get(name) != profile(name) == "profile" and other() != "profile"
+        assert profile("bob:x") == users.get("bob:x")
+
+    def test_a_call_that_is_not_cached_still_gives_its_tags_to_an_outer_value(self):
+        read = self.cache.cached("{a}:{b}", ttl=600, tags=["named"])(lambda a, b: add_tags("added"))
+        with self.assertLogs("larder_cache"):
+            read("x:y", "z")
+        for tag in ["named", "added"]:
+            assert Cache(self.cache._engine.runtime.client, "page").get_or_load("k", lambda _, tag=tag: read("x:y", "z") or tag, ttl=600) == tag
+            self.cache.invalidate_tags(tag)
 
 
 class Tags(unittest.TestCase):

@@ -8,7 +8,7 @@ const { driverFor } = require("./driver.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { Keys } = require("./functions.js");
 const { checkLifetime, timesOf } = require("./lifetime.js");
-const { accepts, handed, outerLoads } = require("./loading.js");
+const { accepts, handTags, handed, outerLoads } = require("./loading.js");
 const { Local, noteInvalidated } = require("./local.js");
 const { Miss } = require("./miss.js");
 const { Refreshes } = require("./refreshes.js");
@@ -50,8 +50,7 @@ class Cache {
   #refreshChecks = new Map();
   /** The invalidations that have neither succeeded nor reached the backlog. @type {Set<Promise<void>>} */
   #invalidations = new Set();
-  /** @type {Map<string, string>} */
-  #keyOwners = new Map();
+  #client;
   /** @type {Parts} */
   #parts;
   #store;
@@ -68,6 +67,7 @@ class Cache {
   constructor(client, name, options = {}) {
     const driver = driverFor(client);
     const settings = settingsFor(name, options);
+    this.#client = client;
     this.#store = new Store(driver, settings, backlogOf(client));
     this.#prefix = `${driver.prefix}${name}:`;
     this.#scope = driver.prefix + settings.tagScope;
@@ -230,11 +230,18 @@ class Cache {
 
   /** @param {(...args: any) => unknown} fn @param {(...args: any) => Policy & {key: Key}} describe @param {{ignore?: readonly (number | "this")[]}} options */
   cached(fn, describe, { ignore = [] } = {}) {
-    const [cache, keys] = [this, new Keys(fn, describe, ignore, this.#keyOwners)];
+    const [cache, keys] = [this, new Keys(fn, describe, ignore, this.#client, this.#prefix)];
     /** @this {unknown} @param {unknown[]} args */
     async function read(...args) {
       const { key, ...policy } = describe.apply(this, args);
       keys.check(this, args, key);
+      const reason = keys.ambiguity(this, args, cache.#name(key).slice(cache.#prefix.length));
+      if (reason) {
+        cache.#store.warnOnce(keys.name + reason, `Some calls of ${keys.name} are not cached, because ${reason}`);
+        handTags(cache.#parts, policy.tags ?? []);
+        return (await fn.apply(this, args)) ?? null;
+      }
+      keys.claim(key);
       return cache.getOrLoad(key, () => fn.apply(this, args), policy);
     }
     /** @this {unknown} @param {unknown[]} args */

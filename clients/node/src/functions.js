@@ -1,9 +1,68 @@
-// Refuses a cached function whose calls would share a key. The key comes from code, so it is tried with other arguments.
+// Keeps the calls of cached functions from sharing a key. The key comes from code, so it is tried with other arguments.
 "use strict";
 
 /** @typedef {(...args: any) => {key: import("./index.js").Key}} Describe */
 
+/** @typedef {string[]} Shape The fixed texts before, between and after the arguments in a key. */
+/**
+ * @typedef {object} Registry What is known of the cached functions of one client. Its keys and shapes begin with their caches' prefixes.
+ * @property {Map<string, string>} owners The function that has each recent key.
+ * @property {Map<string, Shape>} shapes
+ */
+
 const OWNERS_MAX = 1000;
+/** A marker stands for an argument in a trial key. Digits pass through most conversions, and can also be a number. */
+const FIRST_MARKER = 731_905_400;
+const MARKER = /7319054(\d\d)/;
+const MARKERS_MAX = 100;
+const DEPTH_MAX = 2;
+const RUNS_ON = "an argument contains the text that follows it in the key. Put that argument last, or use another separator.";
+const LOOKS_LIKE_NULL = "the strings 'null' and 'undefined' would share their keys with those values.";
+const LOSES_PART = "the key loses a part of an argument, as the text of a Date or of an array does. Use JSON.stringify for it.";
+const OVERLAPS = "their key could also be that of another function. Begin each function's key with a text of its own.";
+
+/** @type {WeakMap<object, Registry>} */
+const registries = new WeakMap();
+
+/** @param {object} client */
+function registryOf(client) {
+  const registry = registries.get(client) ?? { owners: new Map(), shapes: new Map() };
+  registries.set(client, registry);
+  return registry;
+}
+
+/** Whether some arguments would give a key of this shape this name. @param {string} name @param {Shape} shape */
+function fits(name, shape) {
+  if (shape.length === 1 || !name.startsWith(shape[0])) return name === shape[0];
+  let at = shape[0].length;
+  for (const text of shape.slice(1, -1)) {
+    if ((at = name.indexOf(text, at)) < 0) return false;
+    at += text.length;
+  }
+  return name.slice(at).endsWith(shape[shape.length - 1]);
+}
+
+/** A key that fits several shapes belongs to the one with the most fixed text, and to none in a tie. @param {Shape} shape */
+const rank = (shape) => 2 * shape.join("").length + Number(shape.length === 1);
+
+/** @param {any} value */
+const isPlain = (value) => Object.prototype.toString.call(value) === "[object Object]" && !Object.getPrototypeOf(Object.getPrototypeOf(value) ?? value);
+
+/** Returns a copy with markers for its strings and numbers, which it appends to `leaves`. @param {any} value @param {unknown[]} leaves @returns {any} */
+function marked(value, leaves, depth = 0) {
+  if (leaves.length >= MARKERS_MAX) return value;
+  if (typeof value === "number") return FIRST_MARKER + leaves.push(value) - 1;
+  if (typeof value === "string") return `${FIRST_MARKER + leaves.push(value) - 1}`;
+  if (depth > DEPTH_MAX) return value;
+  if (Array.isArray(value)) return value.map((it) => marked(it, leaves, depth + 1));
+  return isPlain(value) ? Object.fromEntries(Object.entries(value).map(([name, it]) => [name, marked(it, leaves, depth + 1)])) : value;
+}
+
+/** Whether the key has the default text of an argument, which other values have too. @param {string} key @param {any} value */
+function losesPartOf(key, value) {
+  if (Array.isArray(value)) return value.some((it) => typeof it === "string" && it.includes(",") && key.includes(it)) && key.includes(`${value}`) && !key.includes(JSON.stringify(value));
+  return Object.prototype.toString.call(value) === "[object Date]" && value.getMilliseconds() > 0 && key.includes(`${value}`);
+}
 
 /** Values that a key which depends on this one can hardly all map to the same text, even if it rounds or clamps. @param {unknown} value */
 function substitutes(value) {
@@ -25,20 +84,60 @@ function keeps(describe, key) {
 class Keys {
   /** The positions of the arguments, and "this", that are known to reach the key or are ignored. @type {Set<number | string>} */
   #covered;
+  /** It is unknown if the key needs other arguments than strings. @type {Shape | undefined} */
+  #shape;
+  /** The shapes that may own some of this function's keys, and the number of known shapes when they were chosen. @type {[Shape[], number]} */
+  #rivals = [[], 0];
 
   /**
    * @param {Function} fn @param {Describe} describe @param {readonly (number | "this")[]} ignore
-   * @param {Map<string, string>} owners The source of the function that has each of the cache's recent keys.
+   * @param {object} client @param {string} prefix
    */
-  constructor(fn, describe, ignore, owners) {
+  constructor(fn, describe, ignore, client, prefix) {
     this.source = `${fn}`;
     this.name = fn.name || "the function";
     this.describe = describe;
-    this.owners = owners;
+    this.registry = registryOf(client);
+    this.prefix = prefix;
     this.#covered = new Set(/\bthis\b/.test(this.source) ? ignore : [...ignore, "this"]);
     // Callers such as `map` pass more arguments than a function takes. Its `length` does not count optional ones.
     const hasOptional = /^[^)]*(=(?!>)|\.\.\.)|\barguments\b|\[native code\]/.test(this.source);
     this.count = hasOptional ? Infinity : fn.length;
+    const pieces = this.#try(undefined, marked(Array(describe.length).fill(""), []));
+    if (!pieces) return;
+    this.#shape = pieces.filter((_, at) => at % 2 === 0).map((it, at) => (at ? it : prefix + it));
+    if (this.registry.shapes.size >= OWNERS_MAX) this.registry.shapes.clear();
+    this.registry.shapes.set(JSON.stringify(this.#shape), this.#shape);
+  }
+
+  /** Returns the fixed texts of the key, with the number of a marker between each two. @param {unknown} self @param {unknown[]} args */
+  #try(self, args) {
+    try {
+      return `${this.describe.apply(self, args).key}`.split(MARKER);
+    } catch {
+      return undefined;
+    }
+  }
+
+  /** Returns the reason why another call could have this key, if there is one. @param {unknown} self @param {unknown[]} args @param {string} key */
+  ambiguity(self, args, key) {
+    if (args.some((it) => losesPartOf(key, it))) return LOSES_PART;
+    /** @type {unknown[]} */
+    const leaves = [];
+    const pieces = this.#try(self, marked(args, leaves))?.map((it, at) => (at % 2 ? `${leaves[Number(it)]}` : it));
+    // A key that escapes or hashes its arguments differs from the trial key.
+    for (let at = pieces?.join("") === key ? 1 : Infinity; pieces && at < pieces.length; at += 2) {
+      const [value, text] = pieces.slice(at, at + 2);
+      if (at + 2 < pieces.length && (value + text).indexOf(text) < value.length) return RUNS_ON;
+      if (value === "null" || value === "undefined") return LOOKS_LIKE_NULL;
+    }
+    const [own, name, { shapes }] = [this.#shape, this.prefix + key, this.registry];
+    if (!own || !fits(name, own)) return undefined;
+    if (this.#rivals[1] !== shapes.size) {
+      const related = [...shapes].filter(([id, [start]]) => id !== JSON.stringify(own) && (start.startsWith(own[0]) || own[0].startsWith(start)));
+      this.#rivals = [related.map(([, it]) => it).filter((it) => rank(it) >= rank(own)), shapes.size];
+    }
+    return this.#rivals[0].some((it) => fits(name, it)) ? OVERLAPS : undefined;
   }
 
   /** @param {unknown} self @param {unknown[]} args @param {import("./index.js").Key} key */
@@ -49,11 +148,19 @@ class Keys {
       this.#cover(at, substitutes(args[at]).every((other) => keeps(withOther(other), key)));
     }
     if (self !== undefined && !this.#covered.has("this")) this.#cover("this", keeps(() => this.describe.apply(undefined, args), key));
-    const owner = this.owners.get(`${key}`);
+    if (`${key}`.includes("[object Object]") && args.some((it) => it && typeof it === "object")) {
+      throw new TypeError(`the key of ${this.name} contains "[object Object]", which all objects share: name the object's fields in it`);
+    }
+  }
+
+  /** @param {import("./index.js").Key} key */
+  claim(key) {
+    const [name, { owners }] = [this.prefix + key, this.registry];
+    const owner = owners.get(name);
     if (owner === this.source) return;
     if (owner) throw new TypeError(`${this.name} has the same key as another cached function: give each its own text in the key`);
-    if (this.owners.size >= OWNERS_MAX) this.owners.clear();
-    this.owners.set(`${key}`, this.source);
+    if (owners.size >= OWNERS_MAX) owners.clear();
+    owners.set(name, this.source);
   }
 
   /** @param {number | "this"} input @param {boolean} isOmitted */

@@ -91,9 +91,10 @@ class Cache:
 
             @functools.wraps(function)
             def wrapper(*args: P.args, **kwargs: P.kwargs) -> V:
-                if not (filled := template.fill(args, kwargs)):
-                    return function(*args, **kwargs)
-                name, *names = filled
+                name, names = template.fill(args, kwargs)
+                if name is None:
+                    with self._engine.uncached(names):
+                        return function(*args, **kwargs)
                 return self.get_or_load(name, lambda _: function(*args, **kwargs), ttl=ttl, stale=stale, tags=names)
 
             # The result stays a plain function, which frameworks can inspect.
@@ -176,9 +177,10 @@ class AsyncCache:
 
             @functools.wraps(function)
             async def wrapper(*args: P.args, **kwargs: P.kwargs) -> V:
-                if not (filled := template.fill(args, kwargs)):
-                    return await function(*args, **kwargs)
-                name, *names = filled
+                name, names = template.fill(args, kwargs)
+                if name is None:
+                    with self._engine.uncached(names):
+                        return await function(*args, **kwargs)
                 return await self.get_or_load(name, lambda _: function(*args, **kwargs), ttl=ttl, stale=stale, tags=names)
 
             vars(wrapper)["invalidate"] = lambda *args, **kwargs: self.invalidate(template.key_for(args, kwargs))

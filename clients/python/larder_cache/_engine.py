@@ -9,8 +9,8 @@ import itertools
 import math
 import os
 import threading
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
@@ -26,7 +26,7 @@ from ._loading import TOO_LATE, Call, checked_tags
 from ._local import Local, tag_changes
 from ._miss import Miss
 from ._options import CacheError, CacheTimeout
-from ._parts import bequeath, builders
+from ._parts import Parts, bequeath, builders
 from ._refreshes import Refreshes
 from ._runtime import Threads, Work, finish, log, now
 from ._store import Entry, Outcome, Store, refuse_shared, scoped_tags
@@ -101,6 +101,16 @@ class Engine:
             # An invalid tag may be the cause of that error.
             with suppress(TypeError, ValueError):
                 bequeath(self.scoped(own))
+
+    @contextmanager
+    def uncached(self, tags: Sequence[str]) -> Iterator[None]:
+        """Surrounds a call that bypasses the cache. It may still add tags, and an outer value inherits them."""
+        parts = Parts(tags)
+        try:
+            with parts.collecting():
+                yield
+        finally:
+            self.hand_tags(parts.own)
 
     async def kept(self, local: Local, name: str, ttl: float) -> Entry | None:
         # A notice may still be on its way, and a loader would store what it builds from the old copy for a whole TTL.

@@ -14,10 +14,16 @@ from weakref import WeakKeyDictionary
 
 Scalar = str | Number | UUID | date | Enum | None
 OWNERS_MAX = 10_000
-AMBIGUOUS = "An argument contains the text that follows it in the key %r, so such calls are not cached. Put that argument last, or use another separator."
+UNCACHED = "Some calls with the key %r are not cached, because %s"
+RUNS_ON = "an argument contains the text that follows it. Put that argument last, or use another separator."
+LOOKS_LIKE_NONE = "the string 'None' would share its key with None."
+OVERLAPS = "their key could also be that of another function. Begin each function's key with a text of its own."
 log = logging.getLogger("larder_cache")
 # For each client, the function that has each template of each cache.
-owners: WeakKeyDictionary[Any, dict[object, tuple[str, object]]] = WeakKeyDictionary()
+owners: WeakKeyDictionary[Any, "Owners"] = WeakKeyDictionary()
+# The fixed texts of a template, of which the first begins with the cache's prefix.
+Shape = tuple[str, ...]
+Owners = dict[Shape, tuple[str, object]]
 
 
 class KeyFormatter(Formatter):
@@ -52,12 +58,33 @@ def is_filled(cell: Any) -> bool:
     return True
 
 
+def fits(name: str, shape: Shape) -> bool:
+    """Whether some arguments would give a template this key."""
+    if len(shape) == 1 or not name.startswith(shape[0]):
+        return (name,) == shape
+    at = len(shape[0])
+    for text in shape[1:-1]:
+        if (found := name.find(text, at)) < 0:
+            return False
+        at = found + len(text)
+    return name.endswith(shape[-1], at)
+
+
+def rank(shape: Shape) -> tuple[int, bool]:
+    """A key that fits several templates belongs to the one with the most fixed text, and to none in a tie."""
+    return sum(map(len, shape)), len(shape) == 1
+
+
 class Template:
     def __init__(self, function: Callable[..., Any], key: str, tags: Sequence[str], ignore: Sequence[str]) -> None:
         if isinstance(tags, str) or isinstance(ignore, str):
             raise TypeError("tags and ignore must be lists of strings")
         self.function, self.key, self.tags, self.ignore = function, key, tags, ignore
-        self.signature, self.name, self.has_warned = inspect.signature(function), getattr(function, "__qualname__", repr(function)), False
+        self.signature, self.name = inspect.signature(function), getattr(function, "__qualname__", repr(function))
+        self.warned: set[str] = set()
+        self.prefix, self.shape, self.known = "", Shape(), Owners()
+        # The templates that may own some of this one's keys, and the number of known templates when they were chosen.
+        self.rivals: tuple[list[Shape], int] = [], 0
         # The texts before, between and after the fields.
         self.texts, self.fields = [""], list[str]()
         for text, field, _, _ in FORMATTER.parse(key):
@@ -85,25 +112,37 @@ class Template:
         known, own = owners.setdefault(client, {}), (self.name, identity(self.function, self.ignore))
         if len(known) >= OWNERS_MAX:
             known.clear()
-        name, other = known.setdefault((prefix + self.texts[0], *self.texts[1:]), own)
+        self.prefix, self.shape, self.known = prefix, (prefix + self.texts[0], *self.texts[1:]), known
+        name, other = known.setdefault(self.shape, own)
         if other != own[1]:
             raise ValueError(
                 f"the key {self.key!r} of {self.name} is that of {name}, or of the same function with other captured values. Give each its own "
                 "text in the key. If the result does not depend on a captured variable, name that in ignore=[...]"
             )
 
-    def fill(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str] | None:
-        """Returns the key and the tags, or None if other arguments could have the same key."""
+    def fill(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str | None, list[str]]:
+        """Returns the key and the tags. The key is None if another call could have it too."""
         bound = self.signature.bind(*args, **kwargs)
         bound.apply_defaults()
-        for field, text in zip(self.fields[:-1], self.texts[1:]):
-            value = FORMATTER.get_field(field, (), bound.arguments)[0]
-            if isinstance(value, str) and (value + text).find(text) < len(value):
-                if not self.has_warned:
-                    self.has_warned = True
-                    log.warning(AMBIGUOUS, self.key)
-                return None
-        return [FORMATTER.vformat(template, (), bound.arguments) for template in (self.key, *self.tags)]
+        key, *tags = [FORMATTER.vformat(template, (), bound.arguments) for template in (self.key, *self.tags)]
+        if not (reason := self.ambiguity(key, bound.arguments)):
+            return key, tags
+        if reason not in self.warned:
+            self.warned.add(reason)
+            log.warning(UNCACHED, self.key, reason)
+        return None, tags
+
+    def ambiguity(self, key: str, arguments: dict[str, Any]) -> str | None:
+        values = [FORMATTER.get_field(field, (), arguments)[0] for field in self.fields]
+        if any(isinstance(value, str) and (value + text).find(text) < len(value) for value, text in zip(values[:-1], self.texts[1:])):
+            return RUNS_ON
+        if any(isinstance(value, str) and value == "None" for value in values):
+            return LOOKS_LIKE_NONE
+        if self.rivals[1] != len(self.known):
+            shapes, start = list(self.known), self.shape[0]
+            related = [it for it in shapes if it != self.shape and (it[0].startswith(start) or start.startswith(it[0]))]
+            self.rivals = [it for it in related if rank(it) >= rank(self.shape)], len(shapes)
+        return OVERLAPS if any(fits(self.prefix + key, it) for it in self.rivals[0]) else None
 
     def key_for(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
         bound = self.signature.bind_partial(*args, **kwargs)
