@@ -9,7 +9,7 @@ import unittest
 from collections import OrderedDict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta, tzinfo
 from datetime import time as time_of_day
 from decimal import Decimal
 from ipaddress import ip_address
@@ -98,6 +98,13 @@ class Values(unittest.TestCase):
         row = (1, bytearray(b"a"), frozenset([(1, 2)]), OrderedDict(a=float("nan")), {(1, 2): -0.0})
         for loader in [lambda _: row, str]:
             assert repr(cache.get_or_load("k", loader, ttl=600)) == repr(row)
+
+    def test_a_zone_that_would_come_back_as_a_fixed_offset_is_refused(self):
+        class Seasonal(tzinfo):
+            def utcoffset(self, moment):
+                return moment and timedelta(hours=1 + (3 < moment.month < 11))
+
+        self.assertRaisesRegex(TypeError, "ZoneInfo", DefaultCodec().dumps, MOMENT.replace(tzinfo=Seasonal()))
 
     def test_what_a_reader_would_change_is_a_miss(self):
         cache = Cache(server().client, name := next(names))

@@ -45,7 +45,12 @@ class Codec(Protocol):
 
 
 def write_datetime(value: datetime) -> str:
-    return value.isoformat() + (f" {value.tzinfo.key}" if isinstance(value.tzinfo, ZoneInfo) and value.tzinfo.key else "")
+    if isinstance(zone := value.tzinfo, ZoneInfo) and zone.key:
+        return f"{value.isoformat()} {zone.key}"
+    # With a fixed offset in place of such a zone, adding days would give another time.
+    if zone and zone.utcoffset(None) is None:
+        raise TypeError(f"cannot store a datetime whose zone is a {type(zone).__name__}: convert it with astimezone(UTC) or astimezone(ZoneInfo(name))")
+    return value.isoformat()
 
 
 def read_datetime(text: str) -> datetime:
