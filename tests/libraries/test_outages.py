@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import multiprocessing
 import os
 import socket
 import subprocess
@@ -14,6 +15,7 @@ from typing import Any
 from unittest import mock
 
 import redis.asyncio
+from celery.signals import worker_process_shutdown
 from larder_cache import AsyncCache, Cache, CacheError
 from stage import (
     LIBRARIES,
@@ -193,6 +195,24 @@ class Python(unittest.TestCase):
             finally:
                 os._exit(status)
         assert os.waitpid(child, 0)[1] == 0
+
+    def test_the_child_of_a_pool_sends_its_queued_invalidations_before_it_exits(self) -> None:
+        def invalidate(ends_like_celery: bool) -> None:
+            self.user.forbid()
+            with suppress(CacheError):
+                cache.invalidate("k")
+            self.user.allow()
+            if ends_like_celery:
+                worker_process_shutdown.send(None)
+                os._exit(0)
+
+        cache = Cache(self.client, self.name)
+        for ends_like_celery in [False, True]:
+            cache.set("k", 1, ttl=600)
+            child = multiprocessing.get_context("fork").Process(target=invalidate, args=[ends_like_celery])
+            child.start()
+            child.join()
+            assert child.exitcode == 0 and not server().client.exists(f"{self.name}:k")
 
     def test_a_cancelled_invalidation_is_repeated(self) -> None:
         class Hanging(redis.asyncio.Redis):

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet
 
-from ._frameworks import after_uvicorn
+from ._frameworks import after_uvicorn, before_child_exit
 from ._globs import matching
 from ._options import TagsUnsupported
 from ._runtime import Deadline, Threads, log, now
@@ -135,6 +135,7 @@ class Backlog:
 
     def add(self, engine: "Engine", group: Group, items: Iterable[str], since: Since) -> None:
         after_uvicorn(finish_at_shutdown)
+        before_child_exit(finish_at_exit)
         with self.lock:
             self.grown_at = now()
             fits = all(self.insert(engine.author, group, item, since) for item in items)
@@ -265,7 +266,7 @@ async def finish_at_shutdown() -> None:
 
 
 @atexit.register
-def finish_at_exit() -> None:
+def finish_at_exit(**_: object) -> None:
     """Waits for the threads that repeat. A request on this thread could outlast the time that an exit may take."""
     deadline, pending = now() + LAST_TRY, [it for it in list(backlogs.values()) if it.groups and not it.is_stopped]
     for backlog in pending:

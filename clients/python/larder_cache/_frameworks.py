@@ -1,6 +1,7 @@
-"""What the caches know of Django, Flask and uvicorn. A framework that the application has not imported is not imported here."""
+"""What the caches know of Django, Flask, Celery and uvicorn. A framework that the application has not imported is not imported here."""
 
 import functools
+import os
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -11,6 +12,7 @@ from ._commits import after_django, after_sqlalchemy
 
 # With these variables, a refresh would be part of its caller's load, or would use the thread of its caller's request.
 CALLERS_OWN = {"larder_cache.load", "larder_cache.parts", "thread_sensitive_context", "deadlock_context"}
+hooked_processes: set[int] = set()
 
 
 def django_connections() -> Any:
@@ -61,6 +63,17 @@ async def as_request(hook: Callable[[], Any] | None, is_async: bool) -> AsyncIte
         elif hook:
             stack.enter_context(manager)
         yield
+
+
+def before_child_exit(work: Callable[..., None]) -> None:
+    """The children of multiprocessing and of Celery's pool end with `os._exit`, which skips `atexit`. A fork drops their finalizers."""
+    if os.getpid() in hooked_processes:
+        return
+    hooked_processes.add(os.getpid())
+    if (util := sys.modules.get("multiprocessing.util")) and sys.modules["multiprocessing"].parent_process():
+        util.Finalize(None, work, exitpriority=0)
+    if signals := sys.modules.get("celery.signals"):
+        signals.worker_process_shutdown.connect(work)
 
 
 def after_uvicorn(work: Callable[[], Awaitable[None]]) -> None:
