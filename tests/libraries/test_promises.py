@@ -7,8 +7,9 @@ import threading
 import time
 import unittest
 from collections import OrderedDict
-from contextlib import contextmanager
-from datetime import UTC, date, datetime, timedelta
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from datetime import UTC, date, datetime, timedelta, tzinfo
 from datetime import time as time_of_day
 from decimal import Decimal
 from ipaddress import ip_address
@@ -97,6 +98,13 @@ class Values(unittest.TestCase):
         row = (1, bytearray(b"a"), frozenset([(1, 2)]), OrderedDict(a=float("nan")), {(1, 2): -0.0})
         for loader in [lambda _: row, str]:
             assert repr(cache.get_or_load("k", loader, ttl=600)) == repr(row)
+
+    def test_a_zone_that_would_come_back_as_a_fixed_offset_is_refused(self):
+        class Seasonal(tzinfo):
+            def utcoffset(self, moment):
+                return moment and timedelta(hours=1 + (3 < moment.month < 11))
+
+        self.assertRaisesRegex(TypeError, "ZoneInfo", DefaultCodec().dumps, MOMENT.replace(tzinfo=Seasonal()))
 
     def test_what_a_reader_would_change_is_a_miss(self):
         cache = Cache(server().client, name := next(names))
@@ -191,6 +199,29 @@ class Templates(unittest.TestCase):
         read = self.cache.cached("{a}:{b}", ttl=600)(lambda a, b: [a, b])
         with self.assertLogs("larder_cache"):
             assert [read("x", "y:z"), read("x:y", "z")] == [["x", "y:z"], ["x:y", "z"]]
+            assert [read(None, 1), read("None", 1)] == [[None, 1], ["None", 1]]
+
+    def test_an_argument_cannot_reach_the_key_of_another_function(self):
+        client = MemoryClient()
+        users, emails = Cache(client, "user"), Cache(client, "user:email")
+        profile = users.cached("{name}", ttl=600)(lambda name: "profile")
+        others = {
+            "ada:phone": lambda: users.cached("{name}:phone", ttl=600)(lambda name: "phone")("ada"),
+            "count": lambda: users.cached("count", ttl=600)(lambda: "count")(),
+            "email:ada": lambda: emails.cached("{name}", ttl=600)(lambda name: "email")("ada"),
+        }
+        with self.assertLogs("larder_cache"):
+            for name, other in others.items():
+                assert other() == users.get(name) != profile(name) == "profile" and other() != "profile"
+        assert profile("bob:x") == users.get("bob:x")
+
+    def test_a_call_that_is_not_cached_still_gives_its_tags_to_an_outer_value(self):
+        read = self.cache.cached("{a}:{b}", ttl=600, tags=["named"])(lambda a, b: add_tags("added"))
+        with self.assertLogs("larder_cache"):
+            read("x:y", "z")
+        for tag in ["named", "added"]:
+            assert Cache(self.cache._engine.runtime.client, "page").get_or_load("k", lambda _, tag=tag: read("x:y", "z") or tag, ttl=600) == tag
+            self.cache.invalidate_tags(tag)
 
 
 class Tags(unittest.TestCase):
@@ -216,6 +247,28 @@ class Tags(unittest.TestCase):
                 assert [pages.get(key) for key in range(5)] == [None] * 5
                 user.allow()
                 until(lambda: not parts._engine.store.backlog.groups)
+
+    def test_an_outer_value_inherits_those_of_a_part_that_has_failed(self):
+        parts, pages = (Cache(server().client, next(names), max_wait=600) for _ in range(2))
+
+        def missing(_):
+            add_tags("added")
+            until(lambda: parts.stats()["waits"] > waits)
+            raise KeyError
+
+        def page(_):
+            with suppress(KeyError):
+                return parts.get_or_load("k", missing, ttl=600, tags=["named"])
+            return "not found"
+
+        for tag in ["named", "added"]:
+            waits = parts.stats()["waits"]
+            # One page runs the loader, and the other gets its error.
+            with ThreadPoolExecutor() as pool:
+                list(pool.map(lambda key: pages.get_or_load(key, page, ttl=600), "ab"))
+            assert pages.get("a") == pages.get("b") == "not found"
+            parts.invalidate_tags(tag)
+            assert pages.get("a") is pages.get("b") is None
 
     def test_an_invalidation_after_the_read_of_a_part_refuses_the_outer_value(self):
         parts, pages = (Cache(server().client, next(names)) for _ in range(2))

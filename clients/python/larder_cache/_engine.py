@@ -9,7 +9,8 @@ import itertools
 import math
 import os
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
@@ -25,7 +26,7 @@ from ._loading import TOO_LATE, Call, checked_tags
 from ._local import Local, tag_changes
 from ._miss import Miss
 from ._options import CacheError, CacheTimeout
-from ._parts import bequeath, builders
+from ._parts import Parts, bequeath, builders
 from ._refreshes import Refreshes
 from ._runtime import Threads, Work, finish, log, now
 from ._store import Entry, Outcome, Store, refuse_shared, scoped_tags
@@ -92,6 +93,24 @@ class Engine:
         if builders():
             bequeath([*(entry.tags or ()), *self.scoped(call.tags if call else ())])
         return entry
+
+    def hand_tags(self, own: Iterable[str], inherited: Iterable[str] = ()) -> None:
+        """A caller that catches the error of a load may cache what it builds instead, which depends on the same tags."""
+        if builders():
+            bequeath(inherited)
+            # An invalid tag may be the cause of that error.
+            with suppress(TypeError, ValueError):
+                bequeath(self.scoped(own))
+
+    @contextmanager
+    def uncached(self, tags: Sequence[str]) -> Iterator[None]:
+        """Surrounds a call that bypasses the cache. It may still add tags, and an outer value inherits them."""
+        parts = Parts(tags)
+        try:
+            with parts.collecting():
+                yield
+        finally:
+            self.hand_tags(parts.own)
 
     async def kept(self, local: Local, name: str, ttl: float) -> Entry | None:
         # A notice may still be on its way, and a loader would store what it builds from the old copy for a whole TTL.
@@ -286,11 +305,11 @@ class Engine:
         """Until a transaction commits, other callers still load the old rows. The frameworks have transactions only on threads."""
         if items and isinstance(self.runtime, Threads):
             for after in open_transactions():
-                after(functools.partial(self.repeat, group, items, self.store.backlog.writes.since()))
+                after(functools.partial(self.repeat, group, items, self.store.backlog.writes.since(is_in_transaction=True)))
 
     def repeat(self, group: Group, items: Sequence[str], since: Since) -> None:
         """Never raises, because the transaction has ended."""
-        backlog = self.store.backlog
+        backlog, since.visible_at = self.store.backlog, now()
         # Each further try would hold the request for as long as the first.
         is_down = self.store.failures and now() < self.store.paused_until
         done = set() if is_down else set(finish(backlog.send(self.store, group, dict.fromkeys(items, since))))
