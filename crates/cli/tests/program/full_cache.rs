@@ -52,8 +52,9 @@ fn config_set_and_restore_say_what_a_limit_does_to_the_data() {
     let restore = format!("restore @0 {backup} --replace");
     cluster.expect(&format!("{restore} --data-only --yes"), 1, &["at least", UNCHANGED]);
     assert_eq!(cluster[0].ask("DBSIZE"), 400);
+    cluster.expect(&format!("{restore} --options --yes"), 1, &["make it evict", UNCHANGED]);
     cluster.expect(
-        &format!("{restore} --options --dry-run"),
+        &format!("{restore} --options --ignore-size --dry-run"),
         0,
         &["allkeys-lru", "@0 will evict about"],
     );

@@ -17,25 +17,25 @@ const USERS: [&str; 4] = [
 /// Runs a test with clients of a lone server, and of a cluster. The first client can write all keys. In the cluster, the second is on
 /// the usual port of another primary, and the third on a replica.
 fn everywhere(test: impl Fn(&mut [Client; 3])) {
-    let run = |ports: [u16; 3]| {
-        let mut clients = ports.map(Client::to);
-        for client in &mut clients {
-            client.pipeline(USERS.map(|user| format!("ACL SETUSER {user} on nopass")));
+    let run = |first: u16, nodes: [u16; 3]| {
+        for port in nodes {
+            Client::to(port).pipeline(USERS.map(|user| format!("ACL SETUSER {user} on nopass")));
         }
+        let mut clients = [first, nodes[1], nodes[2]].map(Client::to);
         let writer = &mut clients[0];
         writer.ask("FT.CREATE shop PREFIX 1 shop: SCHEMA g TAG t TEXT");
         writer.pipeline((0..KEYS).map(|n| format!("HSET shop:{n} g g{} t w{n} n {n}", n / 10)));
         test(&mut clients);
     };
     let server = larder().start();
-    run([server.port; 3]);
+    run(server.port, [server.port; 3]);
     let forwarding = free_port();
     let cluster = larder()
         .cluster(2, 0)
         .replica_of(0)
         .node(0, |node| node.option("forward-port", forwarding))
         .start();
-    run([forwarding, cluster[1].port, cluster[2].port]);
+    run(forwarding, [0, 1, 2].map(|at| cluster[at].port));
 }
 
 #[test]
