@@ -54,6 +54,12 @@ test("typed values come back unchanged, and others are refused with the cure", a
   for (const value of [Array(1), { [Symbol()]: 1 }]) await rejects(cache.getOrLoad("k", () => value, policy), /copy the items/);
 });
 
+test("a number that JSON would write with other digits is typed", () => {
+  const codec = typedJson();
+  deepEqual([2 ** 53, 1e20, 2 ** 60].map((it) => codec.encode(it).startsWith("\0typed")), [false, false, true]);
+  equal(codec.decode(Buffer.from(codec.encode(2 ** 60))), 2 ** 60);
+});
+
 test("seeded typed values come back unchanged", () => {
   let seed = 1;
   const draw = (count) => (seed = (seed * 48271) % 2147483647) % count;

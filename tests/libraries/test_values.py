@@ -7,7 +7,7 @@ import subprocess
 import unittest
 from collections import defaultdict, namedtuple
 from dataclasses import dataclass, make_dataclass
-from datetime import date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from http import HTTPStatus
 from typing import Any
@@ -49,6 +49,11 @@ class Values(unittest.TestCase):
         for original in (value(draw, 4) for _ in range(300)):
             assert repr(codec.loads(codec.dumps(original))) == repr(original)
         self.assertRaisesRegex(TypeError, "Row", TypedJson().dumps, Row(1))
+
+    def test_a_time_keeps_its_fold_and_the_name_of_its_offset(self) -> None:
+        moment = datetime(2030, 10, 27, 2, 30)
+        for it in (moment.replace(fold=1), moment.replace(tzinfo=timezone(timedelta(hours=1), "Central Time")), moment.replace(tzinfo=UTC)):
+            self.assertEqual(repr(TypedJson().loads(TypedJson().dumps(it))), repr(it))
 
     def test_further_attributes_and_classes(self) -> None:
         order, pair = make_dataclass("Order", ["count"])(2), namedtuple("Pair", "a b")(1, 2)

@@ -37,6 +37,7 @@ const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
  */
 
 const REFRESH_CHECKS_MAX = 1000;
+const LONE_SURROGATE = /\p{Surrogate}/u;
 const UNWARMED = "the cache cannot be warmed: it is unavailable or full, or a failed invalidation is still being repeated";
 
 /** Returns a glob pattern that matches only this text. @param {string} text */
@@ -332,6 +333,8 @@ class Cache {
   /** @param {Key} key */
   #name(key) {
     if (typeof key !== "string" && typeof key !== "number") throw new TypeError("a key must be a string or a number");
+    // UTF-8 has the same bytes for each of them.
+    if (typeof key === "string" && LONE_SURROGATE.test(key)) throw new TypeError("a key cannot contain half of a surrogate pair: pass it through JSON.stringify");
     return this.#prefix + key;
   }
 

@@ -13,9 +13,12 @@ const MANY_DIGITS = new RegExp("\\d".repeat(16));
 const LONG_INTEGER = new RegExp(`[^.\\d]${MANY_DIGITS.source}`);
 const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|\d[\d.eE+-]*/g;
 
+/** JSON writes a large integer with other digits than it has, and other languages read those exactly. @param {number} value */
+const isKeptByJson = (value) => (Math.abs(value) < 2 ** 53 ? !Object.is(value, -0) : Math.abs(value) >= 1e21 || `${BigInt(value)}` === `${value}`);
+
 /** Names a value's type without `instanceof`, which fails across Jest's contexts. @param {any} value @returns {string} */
 function typeOf(value) {
-  if (value === null || typeof value === "string" || typeof value === "boolean" || (Number.isFinite(value) && !Object.is(value, -0))) return "scalar";
+  if (value === null || typeof value === "string" || typeof value === "boolean" || (Number.isFinite(value) && isKeptByJson(value))) return "scalar";
   if (typeof value !== "object") return typeof value;
   const prototype = Object.getPrototypeOf(value);
   if (!prototype) return "dictionary";

@@ -10,7 +10,7 @@ import math
 from base64 import b64decode, b64encode
 from collections import OrderedDict
 from collections.abc import Callable
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property
@@ -32,6 +32,8 @@ TYPED = b"\0typed"
 # JavaScript rounds larger integers.
 INTEGER_MAX = 2**53 - 1
 EPOCH = datetime.fromtimestamp(0, UTC)
+# In the place of a zone's key: the name of a fixed offset follows, or a time without a zone is the second of that name on its day.
+NAMED, REPEATED = "=", "*"
 OTHERS = "$attributes"
 CLASSES = "dataclasses, enums, named tuples, and pydantic's models, URLs and secrets"
 Conversion = tuple[Callable[[Any], Any], Callable[[Any], Any]]
@@ -50,7 +52,9 @@ def write_datetime(value: datetime) -> str:
     # With a fixed offset in place of such a zone, adding days would give another time.
     if zone and zone.utcoffset(None) is None:
         raise TypeError(f"cannot store a datetime whose zone is a {type(zone).__name__}: convert it with astimezone(UTC) or astimezone(ZoneInfo(name))")
-    return value.isoformat()
+    if isinstance(zone, timezone) and (name := zone.tzname(None)) != timezone(zone.utcoffset(None)).tzname(None):
+        return f"{value.isoformat()} {NAMED}{name}"
+    return value.isoformat() + (f" {REPEATED}" if value.fold and not zone else "")
 
 
 def read_datetime(text: str) -> datetime:
@@ -58,6 +62,10 @@ def read_datetime(text: str) -> datetime:
     value = datetime.fromisoformat(moment)
     if not zone:
         return value
+    if zone == REPEATED:
+        return value.replace(fold=1)
+    if zone.startswith(NAMED):
+        return value.replace(tzinfo=timezone(value.utcoffset() or timedelta(), zone.removeprefix(NAMED)))
     # Converting would move a time of day that the clocks skip.
     readings = (value.replace(tzinfo=ZoneInfo(zone), fold=fold) for fold in (0, 1))
     return next((it for it in readings if it.utcoffset() == value.utcoffset()), None) or value.astimezone(ZoneInfo(zone))
