@@ -26,6 +26,10 @@ case "$*" in
     restart
     ;;
 "sudo systemctl restart larder") restart ;;
+"sudo tar "* | "sudo grep "* | "sudo larder check "*)
+    shift
+    exec "$@"
+    ;;
 "sudo -u larder "*)
     shift 3
     exec "$@"

@@ -98,4 +98,4 @@ def flushed(stage: Stage) -> None:
     stage.run("larder cli set before 1; larder cli flushall; larder cli set after 1")
     manifest = "/var/lib/larder/appendonlydir/appendonly.aof.manifest"
     offset = f"ssh 10.0.0.1 sudo larder check {manifest} | sed -n 's/.*at offset \\([0-9]*\\).*/\\1/p' | tail -n 1 | grep ."
-    eventually(lambda: stage.run(f"ssh 10.0.0.1 sudo grep -rq after /var/lib/larder/appendonlydir && OFFSET=$({offset}) && export OFFSET"))
+    eventually(lambda: stage.run(f"ssh 10.0.0.1 sudo grep -rq after /var/lib/larder/appendonlydir; OFFSET=$({offset}); export OFFSET"))
