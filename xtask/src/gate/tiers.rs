@@ -235,7 +235,7 @@ pub const CI: Tier = Tier {
             &[REDIS_70],
             &[Cargo(
                 "SERVER=redis-7.0 test --test servers -- --include-ignored --skip \
-                 endure:: --skip the_client_follows --skip regions:: --skip mock:: --skip api:: \
+                 endure:: --skip the_client_follows --skip regions:: --skip larder_only:: --skip mock:: --skip api:: \
                  --skip indexed_tags",
             )],
         )

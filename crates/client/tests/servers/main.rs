@@ -16,6 +16,7 @@ mod cluster;
 mod dead_letters;
 mod driver;
 mod endure;
+mod larder_only;
 mod leases;
 mod logins;
 mod mock;
