@@ -119,11 +119,14 @@ fn tags_and_dialects_are_those_of_the_client_and_its_node() {
     everywhere(|clients| {
         for client in clients {
             assert_eq!(client.ask(QUERY), "2");
-            client.ask("CONFIG SET search-default-dialect 2");
+            // The forwarding port refuses to change one node.
+            let mut node = Client::to(client.ask("CONFIG GET port").texts()[1].parse().unwrap());
+            node.ask("CONFIG SET search-default-dialect 2");
             assert_eq!(client.ask(QUERY), "12");
             assert_eq!(client.ask(format!("{QUERY} DIALECT 1")), "2");
             assert_eq!(client.ask("FT.TAGVALS shop g"), ["g0", "g1", "g2"]);
-            client.pipeline(["CONFIG SET search-default-dialect 1", "AUTH narrow x"]);
+            node.ask("CONFIG SET search-default-dialect 1");
+            client.ask("AUTH narrow x");
             assert_eq!(client.ask("FT.TAGVALS shop g"), ["g0", "g1"]);
         }
     });
