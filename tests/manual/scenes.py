@@ -94,7 +94,7 @@ def regions(stage: Stage) -> None:
 
 
 def flushed(stage: Stage) -> None:
-    """Somebody has flushed the cluster between two writes, and the reader has found the offset."""
+    """The cluster was flushed between two writes, and the reader has found the offset."""
     stage.run("larder cli set before 1; larder cli flushall; larder cli set after 1")
     manifest = "/var/lib/larder/appendonlydir/appendonly.aof.manifest"
     offset = f"ssh 10.0.0.1 sudo larder check {manifest} | sed -n 's/.*at offset \\([0-9]*\\).*/\\1/p' | tail -n 1 | grep ."

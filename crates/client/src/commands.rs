@@ -104,7 +104,7 @@ impl Client {
     }
 
     /// Deletes the entries that CACHE.SET has stored with any of these tags, on all shards, and returns their number. It needs
-    /// Larder with `cache-tags yes`. Repeat it after an error.
+    /// Larder. Repeat it after an error.
     pub async fn invalidate_tags<T: ToArg>(
         &self,
         tags: impl IntoIterator<Item = T>,

@@ -13,7 +13,7 @@ use crate::recommended;
 const DEFAULTS_FILE: &str = "defaults.conf";
 const HEAD: &str = "# The nodes of this folder start with these options. Those of the command line override them.\n";
 
-/// The file of 0.7 and earlier. Nobody chose its last two options, which give up atomicity.
+/// The file of 0.7 and earlier. Its last two options give up atomicity, and were not the user's choice.
 const FORMER_TEXT: &str = "\
 # The nodes of this folder have these options, unless larder up is given others.
 cluster-databases 16

@@ -20,7 +20,7 @@ const STRETCH_BYTES: usize = 1 << 20;
 pub enum Checksums {
     /// They must hold. An incomplete end, as a copy of a running server's AOF has it, is left out.
     Required,
-    /// Somebody has edited the file. Every command must be whole then, since a wrong length could swallow all later ones.
+    /// The file was edited by hand. Every command must be whole then, since a wrong length could swallow all later ones.
     Ignored,
 }
 

@@ -133,7 +133,7 @@ impl Keyspace {
         }
     }
 
-    /// Whoever changes the entry later takes its slot's lock first, and so sees the filter.
+    /// A thread that changes the entry later takes its slot's lock first, and so sees the filter.
     #[inline(never)]
     fn filter_tags(&self) {
         if !self.filters_tags() {
