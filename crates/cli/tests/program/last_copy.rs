@@ -192,7 +192,8 @@ fn after_mistake(folder: &Folder, mistake: impl Fn(&Server)) -> (Server, String)
 
 #[test]
 fn a_flush_or_a_mass_deletion_is_taken_out_of_a_copy_of_the_aof() {
-    let mistakes: [(&str, fn(&Server)); 2] = [
+    type Mistake = fn(&Server);
+    let mistakes: [(&str, Mistake); 2] = [
         ("FLUSHALL in database 0", |server| _ = server.ask("FLUSHALL")),
         ("of 200 keys from 'product:0' to 'product:199'", |server| {
             fill(server, 200, |n| format!("DEL product:{n}"))
