@@ -4,7 +4,7 @@
 //! is much cheaper than waking the thread and waiting for it. While the thread needs the log, replies wait at the commit gate. A worker
 //! never waits for the thread, because that may need the exclusive section.
 //!
-//! A replica stands in for the file only while the disk *stalls*: from when a reply has waited for [`STALL_MS`], until a write is quick again.
+//! A replica stands in for the file only while the disk *stalls*: from when a reply has waited for `STALL_MS`, until a write is quick again.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
