@@ -14,6 +14,7 @@ use super::{End, ReplicaSender, Wire, failed, mark, may_follow, version_for};
 use crate::durability::changed::{Gathered, KeyFingerprint};
 use crate::durability::cut::{Cut, cut};
 use crate::durability::journal::Reader;
+use crate::durability::point::Point;
 use crate::durability::rdb_file;
 use crate::node::Node;
 use crate::system::log::notice;
@@ -111,11 +112,13 @@ impl ReplicaSender<'_> {
         };
         let open_slots = server.routing_table().open_slots();
         let imports = server.routing_table().slot_imports();
-        let notes = [
+        let ancestry = server.ancestry_at(position).map(|it| it.to_string());
+        let mut notes = vec![
             ("repl-stream-db", database),
             ("cluster-slot-states", &*open_slots),
             ("larder-slot-imports", &*imports),
         ];
+        notes.extend(ancestry.as_deref().map(|text| (Point::ANCESTRY, text)));
         let transfer = self.transfer.clone();
         let meter = server.node().long_work.begin(WorkKind::Changes);
         let progress = |seen, all| {

@@ -20,6 +20,7 @@ use super::{changes, may_follow};
 use crate::durability::cut::{Cut, cut};
 use crate::durability::files::Temporary;
 use crate::durability::journal::Reader;
+use crate::durability::point::Point;
 use crate::durability::rdb_file;
 use crate::durability::save_state::SaveError;
 use crate::node::budget::Transfer;
@@ -227,11 +228,13 @@ impl Copy {
         let table = self.server.routing_table();
         let (open_slots, imports) = (table.open_slots(), table.slot_imports());
         let origin = self.server.engine().regions.settings.origin().to_string();
+        let ancestry = self.server.ancestry_at(self.position).map(|it| it.to_string());
         let mut notes = vec![
             ("repl-stream-db", &*database),
             ("repl-id", self.position.id.as_str()),
             ("repl-offset", &*offset),
         ];
+        notes.extend(ancestry.as_deref().map(|text| (Point::ANCESTRY, text)));
         if self.recipe.without_region {
             // No replica may continue from this position, because the stream builds on the stamps.
             notes = vec![(Settings::BACKUP_NOTE, &origin)];

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use larder_base::bytes::Exactly;
 use larder_cluster::layout::WorkKind;
-use larder_cluster::replication::{Output, Position};
+use larder_cluster::replication::{Ancestry, Output, Position, ReplicationHistory};
 use larder_engine::restrictions::Restriction;
 use larder_persist::rdb::Reader;
 use larder_store::{DbIndex, Keyspace};
@@ -23,6 +23,7 @@ use crate::durability::apply::Applier;
 use crate::durability::data_folder::{self, diverged, restart};
 use crate::durability::files::Temporary;
 use crate::durability::journal::Mode;
+use crate::durability::point::Point;
 use crate::durability::rdb_file::{self, Due, Loaded};
 use crate::durability::received::{Received, SnapshotFile};
 use crate::durability::{databases, region_state, save};
@@ -408,7 +409,10 @@ impl<'s> Call<'s, '_> {
         }
         {
             let mut state = server.replication().state();
-            state.history.replace(id);
+            // A former primary may return to an ancestor, and must be able to go on from there if this node leads by then.
+            let ancestry = loaded.note(Point::ANCESTRY).and_then(Ancestry::parse);
+            let ancestry = ancestry.and_then(|it| it.applied_to(Position { id, offset }));
+            state.history = ReplicationHistory::resumed(id, ancestry.as_ref());
             state.synced = true;
         }
         roles::set_differs(server, false);
