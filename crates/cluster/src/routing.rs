@@ -32,6 +32,8 @@ pub enum DownReason {
     LostData,
     /// In no-loss mode: this primary has restarted, or cannot get its replies confirmed.
     Unconfirmed,
+    /// This primary is stuck or cannot be called, and a replica is to take over.
+    Unresponsive,
     /// A member reports that an operator has removed this node.
     Removed,
 }

@@ -14,6 +14,9 @@ pub(crate) const SLOW_SAVE_MS_MAX: i64 = 3000;
 /// The default pause of a planned failover is 5 s. Keepers complete an abandoned proposal before that has ended.
 const ABANDONED_PROPOSAL_MS_MAX: i64 = 3000;
 
+/// The unit of the patience with a stall that returns after a failover.
+const RELAPSE_MS_MIN: i64 = 3000;
+
 /// The timers that follow from a node timeout. All are in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Timers(i64);
@@ -97,6 +100,15 @@ impl Timers {
         self.0 * 10
     }
 
+    /// A primary steps down when it has been stalled for so long. `earlier` primaries have just been replaced for that, so each
+    /// further one gets eight times as long, and a cause that follows the role makes at most three failovers in ten minutes.
+    pub(crate) fn stall(self, earlier: u8) -> i64 {
+        match earlier {
+            0 => self.0,
+            _ => self.0.max(RELAPSE_MS_MIN).saturating_mul(8_i64.saturating_pow(earlier.into())),
+        }
+    }
+
     /// A keeper takes a replica off its list when the primary has gone on without it for so long.
     pub(crate) fn out_of_sync(self) -> i64 {
         self.0.max(LAG_MS_MAX)
@@ -119,6 +131,7 @@ mod tests {
             assert!(timers.timeout() < timers.better_copy(), "that replica must see the failure");
             assert!(timers.abandoned_proposal() < pause);
             assert!(timers.disk_fault() < timers.hanging_save());
+            assert!((1..=3).map(|earlier| timers.stall(earlier)).sum::<i64>() > 600_000);
         }
     }
 }

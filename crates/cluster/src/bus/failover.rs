@@ -8,6 +8,7 @@
 //! | 18..26 | The number of its roster, or 0 |
 //! | 26..34 | A digest of that roster |
 //! | 34..42 | Its grant in milliseconds, since 0.7 |
+//! | 42..50 | For how many milliseconds the receiver has not answered it, since 0.8 |
 //!
 //! Later versions may append fields.
 
@@ -21,6 +22,8 @@ const WAS_IN_SYNC: u16 = 4;
 const LACKS_MAJORITY: u16 = 8;
 const HAS_RELEASED_LEASE: u16 = 16;
 const WITHHOLDS_LEASE: u16 = 32;
+/// The two bits of `stalls` follow the others.
+const STALLS_SHIFT: u16 = 6;
 
 /// What a node announces about its copy and about leases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,7 +34,7 @@ pub struct FailoverNotice {
     pub can_vote: bool,
     /// It is a replica that is known to have been in sync when its shard last served.
     pub was_in_sync: bool,
-    /// It is a primary whose lease has ended, because most keepers do not answer its pings.
+    /// It is a primary that acknowledges nothing, because most keepers do not answer its pings, or because it steps down.
     pub lacks_majority: bool,
     /// It is a primary that acknowledges no write before a majority has answered a later ping.
     pub has_released_lease: bool,
@@ -41,6 +44,10 @@ pub struct FailoverNotice {
     pub roster: (u64, u64),
     /// For how long it accepts no successor after an answer.
     pub grant_ms: Option<NonZeroU64>,
+    /// For how long its pings to the receiver have had no answer; 0 unless that is unusually long.
+    pub unanswered_ms: u64,
+    /// It is a primary that steps down for a stall, and so many primaries of its shard in a row have, up to three.
+    pub stalls: u8,
 }
 
 impl FailoverNotice {
@@ -54,9 +61,11 @@ impl FailoverNotice {
             (WITHHOLDS_LEASE, self.withholds_lease),
         ];
         let flags = bits.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (bit, _)| all | bit);
+        let flags = flags | u16::from(self.stalls) << STALLS_SHIFT;
         let (era, offset) = self.version.map_or((0, 0), |it| (it.era.0, it.offset));
         let grant = self.grant_ms.map_or(0, NonZeroU64::get);
-        let words = [era, offset, self.roster.0, self.roster.1, grant].map(u64::to_be_bytes);
+        let words = [era, offset, self.roster.0, self.roster.1, grant, self.unanswered_ms]
+            .map(u64::to_be_bytes);
         [&flags.to_be_bytes()[..], words.as_flattened()].concat()
     }
 
@@ -74,6 +83,8 @@ impl FailoverNotice {
             withholds_lease: has(WITHHOLDS_LEASE),
             roster: (number, digest),
             grant_ms: later.first().and_then(|word| NonZeroU64::new(u64::from_be_bytes(*word))),
+            unanswered_ms: later.get(1).map_or(0, |word| u64::from_be_bytes(*word)),
+            stalls: flags[1] >> STALLS_SHIFT,
         })
     }
 }
@@ -87,7 +98,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_notice_is_read_back_and_a_short_one_is_refused(
-            payload in proptest::collection::vec(any::<u8>(), 0..48),
+            payload in proptest::collection::vec(any::<u8>(), 0..60),
         ) {
             let notice = FailoverNotice::decode(&payload);
             prop_assert_eq!(notice.is_some(), payload.len() >= 34);

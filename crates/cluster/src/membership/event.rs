@@ -185,6 +185,44 @@ pub struct DataReport {
     pub has_stale_files: bool,
     /// Whether the last attempt to save nodes.conf has failed, or hangs.
     pub cannot_save: bool,
+    /// The most that the node's options or the cluster's settings keep on disk.
+    pub persistence: Persistence,
+    /// What keeps requests from completing, however briefly so far.
+    pub stall: Option<Stall>,
+    /// On a primary: when a replica last sent something.
+    pub replica_heard: Option<Millis>,
+}
+
+/// What outlasts a crash of all nodes. A greater value is more.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Persistence {
+    /// No data.
+    None,
+    /// The snapshots of save points.
+    Snapshots,
+    /// An AOF.
+    #[default]
+    Aof,
+}
+
+/// A time in which requests do not complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stall {
+    /// The reason.
+    pub cause: StallCause,
+    /// The time since the worker was asked, or since the script began.
+    pub age_ms: i64,
+    /// How much of that time counts against the node.
+    pub lasted_ms: i64,
+}
+
+/// Why requests do not complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StallCause {
+    /// A worker does not answer its probe.
+    Worker,
+    /// A script that has written has other clients refused.
+    Script,
 }
 
 impl DataReport {

@@ -67,7 +67,8 @@ pub use core::{Core, Start};
 pub use detection::send_queue::{CONTROL_BYTES_MAX, QueueFull, SendQueue};
 pub use election::shutdown_handover::SwitchRefusal;
 pub use event::{
-    Command, DataReport, Event, FailoverKind, Fault, LinkId, ShutdownStep, SlotChange,
+    Command, DataReport, Event, FailoverKind, Fault, LinkId, Persistence, ShutdownStep, SlotChange,
+    Stall, StallCause,
 };
 pub use held_settings::SettingsPeer;
 pub use keepers::state::RosterStatus;

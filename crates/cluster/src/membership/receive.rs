@@ -231,6 +231,7 @@ impl Core {
         }
         let Some(key) = sender else { return };
         let is_answer = kind == Kind::Pong && matches!(link, LinkId::Outbound(_));
+        self.note_unanswered(link, key, extensions.failover.map_or(0, |it| it.unanswered_ms));
         self.learn_failover_notice(key, is_answer, &mut extensions);
         if is_answer {
             self.removal_reported(key, &extensions);

@@ -130,11 +130,14 @@ impl Core {
             version: self.own_version(),
             can_vote: !self.data.cannot_save && (!self.has_bad_disk() || self.data.is_disk_full),
             was_in_sync: self.has_keepers() && self.was_in_sync(),
-            lacks_majority: self.lacks_majority() && !flaws::has(Flaw::LostMajorityIsNotReported),
+            lacks_majority: self.is_stepping_down()
+                || self.lacks_majority() && !flaws::has(Flaw::LostMajorityIsNotReported),
             has_released_lease: self.detection.has_released_lease(),
             withholds_lease: false,
             roster: self.keepers.fingerprint(),
             grant_ms: NonZeroU64::new(self.detection.stated_grant_ms()),
+            unanswered_ms: 0,
+            stalls: self.announced_stalls(),
         }
     }
 

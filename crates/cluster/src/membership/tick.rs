@@ -43,6 +43,7 @@ impl Core {
                 self.members.set_turn(key, next);
             }
         }
+        self.tick_responsiveness();
         self.ask_objectors_again();
         self.tick_lease();
         self.tick_lag();

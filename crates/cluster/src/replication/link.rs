@@ -37,6 +37,8 @@ pub struct LinkConfig {
     pub failover: bool,
     /// This node is in a cluster: the link finds out which server it has reached, see [`Output::Source`].
     pub in_cluster: bool,
+    /// This node's ID in its cluster, by which the primary recognises an earlier link.
+    pub node: Option<NodeId>,
     /// This node's options forbid its promotion, so the primary need not slow its writers for it.
     pub is_never_promoted: bool,
     /// In no-loss mode: this node's credentials for `REPLCONF larder-member`, and whether a snapshot may replace its data.
@@ -494,6 +496,8 @@ impl Link {
         if self.config.is_never_promoted {
             words.extend(["capa", "never-promoted"]);
         }
+        let node = self.config.node.map(|id| format!("node-{id}"));
+        words.extend(node.iter().flat_map(|word| ["capa", word]));
         self.ask(Asked::OwnKind, &words);
     }
 

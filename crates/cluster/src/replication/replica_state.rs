@@ -7,6 +7,7 @@ use larder_base::time::Millis;
 
 use super::history::ReplicationHistory;
 use super::position::Position;
+use crate::node_id::NodeId;
 
 /// What a replica can do (`REPLCONF capa`). Unknown words are ignored, as Redis does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -107,6 +108,8 @@ pub struct ReplicaState {
     pub port: u16,
     /// The address that it announced, if any.
     pub address: Option<String>,
+    /// Its ID, if it is a cluster node that tells it.
+    pub node: Option<NodeId>,
     /// What it can do.
     pub capabilities: Capabilities,
     /// `major << 16 | minor << 8 | patch` of a Valkey from 8.0 on; 0 = not told.
@@ -144,6 +147,7 @@ impl ReplicaState {
             stage: Stage::Handshake,
             port: 0,
             address: None,
+            node: None,
             capabilities: Capabilities::default(),
             version: 0,
             is_larder: false,
@@ -205,7 +209,9 @@ impl ReplicaState {
                 self.capabilities.new_region_prefixes = true
             }
             b"capa" if value == b"never-promoted" => self.capabilities.is_never_promoted = true,
-            b"capa" => {}
+            b"capa" => {
+                self.node = value.strip_prefix(b"node-").and_then(NodeId::parse).or(self.node);
+            }
             b"version" => {
                 self.version = version_number(value)
                     .ok_or_else(|| "ERR Unrecognized version format".to_owned())?;

@@ -51,6 +51,7 @@ pub(crate) enum Flaw {
     LoadingNodeConfirmsRestart,
     LoadingNodeVotesForAnyCopy,
     RescuedNodeClaimsLate,
+    UnresponsivePrimaryAcknowledges,
     // The next three keep a shard in no-loss mode down.
     StandstillEndsCandidacy,
     GuardedPrimaryIgnoresLostMajority,

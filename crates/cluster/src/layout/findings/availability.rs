@@ -55,6 +55,38 @@ pub(super) const KINDS: &[Kind] = &[
         }),
     },
     Kind {
+        name: "stuck_worker",
+        verdict: Verdict::AtRisk,
+        meaning: "A worker of a node has not answered for a node timeout, so its clients get no replies.",
+        cure: "With keepers, a replica that is in sync takes over from such a primary. Look for a hanging disk or for swapping, and restart the node.",
+        find: Find::Field("stuck_worker_ms", |node, ms| {
+            format!("A worker of node {node} has not answered for {} ms.", ms.escape_debug())
+        }),
+    },
+    Kind {
+        name: "busy_script",
+        verdict: Verdict::AtRisk,
+        meaning: "A script has had other clients refused with `BUSY` for a node timeout.",
+        cure: "`SCRIPT KILL` ends a script that has not written. Otherwise `larder cluster failover --force` discards its writes.",
+        find: Find::Field("busy_script_ms", |node, ms| {
+            format!(
+                "A script on node {node} has had other clients refused with BUSY for {} ms.",
+                ms.escape_debug()
+            )
+        }),
+    },
+    Kind {
+        name: "uncallable",
+        verdict: Verdict::AtRisk,
+        meaning: "The calls of a node get out, but most keepers and all its replicas cannot call it.",
+        cure: "Open its ports in the firewall.",
+        find: Find::Field("cluster_uncallable", |node, _| {
+            format!(
+                "The other nodes cannot call node {node}. Check the firewall in front of its ports."
+            )
+        }),
+    },
+    Kind {
         name: "replica_never_synced",
         verdict: Verdict::AtRisk,
         meaning: "A replica has not synced with its primary since it started.",

@@ -32,6 +32,17 @@ pub(super) const KINDS: &[Kind] = &[
         }),
     },
     Kind {
+        name: "no_loss_unsynced",
+        verdict: Verdict::Healthy,
+        meaning: "In no-loss mode, nodes do not sync every write. After a crash of all its nodes, a shard stays down until an operator accepts the loss.",
+        cure: "Run `larder cluster config set appendonly yes appendfsync always`, or keep the faster writes.",
+        find: Find::SharedField("no_loss_unsynced", |nodes, _| {
+            format!(
+                "After a crash of all its nodes, a shard waits for an operator, because the AOF is not synced for every write on {nodes}. `appendfsync always` changes that."
+            )
+        }),
+    },
+    Kind {
         name: "diverged_aof",
         verdict: Verdict::Healthy,
         meaning: "A former primary had writes that its successor may lack, and has kept its old AOF.",

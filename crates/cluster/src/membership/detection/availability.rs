@@ -9,6 +9,7 @@ use crate::bus::{Gossip, Kind, flags, status};
 use crate::membership::action::LogLevel;
 use crate::membership::core::Core;
 use crate::membership::node::{Health, Node, NodeKey};
+use crate::roster::flaws::{self, Flaw};
 use crate::routing::{ClusterState, DownReason};
 
 /// A replica that does not answer holds its primary's return up for the node timeout, within these bounds.
@@ -275,6 +276,12 @@ impl Core {
             _ if self.has_lost_data() => ClusterState::Down(DownReason::LostData),
             _ if self.detection.availability.in_minority => {
                 ClusterState::Down(DownReason::Minority)
+            }
+            _ if self.is_stepping_down()
+                && self.members.me.owns_slots()
+                && !flaws::has(Flaw::UnresponsivePrimaryAcknowledges) =>
+            {
+                ClusterState::Down(DownReason::Unresponsive)
             }
             Some((_, reason)) => ClusterState::Down(reason),
             // The writes that it accepted now would be lost.

@@ -120,7 +120,9 @@ impl Core {
         extensions.services = self.members.me.services;
         let receiver = to.and_then(|key| self.members.get(key));
         let withholds_lease = receiver.is_some_and(|node| self.keepers.agent().deposes(node.id));
-        extensions.failover = Some(FailoverNotice { withholds_lease, ..self.failover_notice() });
+        let unanswered_ms = receiver.map_or(0, |node| self.unanswered_ms(node));
+        extensions.failover =
+            Some(FailoverNotice { withholds_lease, unanswered_ms, ..self.failover_notice() });
         self.announce_upkeep(&mut extensions);
         Body::Heartbeat { kind, gossip, extensions }
     }

@@ -169,6 +169,7 @@ impl Core {
         let is_released = self.own_keepers().next().is_some()
             && (self.is_paused_for_failover()
                 || self.is_resigning()
+                || self.is_stepping_down()
                 || self.has_proposed_successor());
         let was_released =
             std::mem::replace(&mut self.detection.availability.has_released_lease, is_released);

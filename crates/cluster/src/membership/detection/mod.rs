@@ -6,6 +6,7 @@
 //! | A primary's process has crashed, which shortens the wait | `crash` |
 //! | This node serves, is in a minority, or rejoins after an absence | `availability` |
 //! | This primary holds its lease, or has released it | `lease`, `grants` |
+//! | This node is stuck, or cannot be called | `responsiveness` |
 //! | This keeper waits for nodes.conf to be saved, and only answers pings | `during_save` |
 
 mod availability;
@@ -18,12 +19,14 @@ mod grants;
 mod heartbeat;
 mod lease;
 pub(super) mod links;
+mod responsiveness;
 pub(super) mod send_queue;
 
 use larder_base::time::Millis;
 
 use self::availability::Availability;
 use self::debug_faults::Faults;
+use self::responsiveness::Responsiveness;
 use super::event::{Event, LinkId};
 use crate::bus::Decoded;
 use crate::routing::ClusterState;
@@ -32,6 +35,7 @@ use crate::routing::ClusterState;
 #[derive(Clone, Debug)]
 pub(super) struct Detection {
     availability: Availability,
+    responsiveness: Responsiveness,
     /// Nodes are suspected that the others were not told of.
     untold_suspicions: bool,
     /// When they were last told of any.
@@ -55,6 +59,7 @@ impl Detection {
     pub fn new(now: Millis) -> Detection {
         Detection {
             availability: Availability::new(now),
+            responsiveness: Responsiveness::default(),
             untold_suspicions: false,
             told_suspicions: None,
             deferred: Deferred::default(),

@@ -34,12 +34,16 @@ impl Core {
             Some(Abstention::ShuttingDown)
         } else if self.data.cannot_save {
             Some(Abstention::CannotSave)
+        } else if self.is_unresponsive() {
+            Some(Abstention::Unresponsive)
         } else if self.is_guarded() {
             (!self.keepers.agent().is_member()).then_some(Abstention::NotMember)
         } else if self.outranks_primary() {
             None
         } else if self.awaits_restart() {
             Some(Abstention::AwaitsRestart)
+        } else if self.may_lead_without_aof() {
+            None
         } else if !self.has_sufficient_copy() {
             Some(Abstention::OldData)
         } else if self.is_empty_beside_better() {
@@ -93,6 +97,9 @@ impl Core {
             Abstention::CannotSave => {
                 "this replica cannot save its cluster configuration. Repair its disk"
             }
+            Abstention::Unresponsive => {
+                "a worker of this replica does not answer, or the keepers cannot call this replica"
+            }
             Abstention::PrimaryIsBack => "the primary has restarted and has more data",
         };
         self.log(LogLevel::Warning, format!("{NOT_STANDING}: {why}."));
@@ -115,7 +122,7 @@ impl Core {
         }
     }
 
-    fn primary_with_more_data(&self) -> Option<&Node> {
+    pub(in crate::membership) fn primary_with_more_data(&self) -> Option<&Node> {
         self.followed_node().filter(|node| self.is_further(node) && self.is_in_contact(node))
     }
 

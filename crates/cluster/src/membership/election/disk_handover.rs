@@ -48,7 +48,8 @@ impl Core {
             && self.other_votes() + 1 == self.lease_quorum()
     }
 
-    fn other_votes(&self) -> usize {
+    /// The other voters that run, and can save a vote.
+    pub(in crate::membership) fn other_votes(&self) -> usize {
         let voters = self.members.others().filter(|it| it.is_voter() && can_vote(it));
         voters.filter(|node| node.is_ok() && self.is_linked(node)).count()
     }

@@ -65,6 +65,7 @@ pub(in crate::membership) enum Abstention {
     PrimaryIsBack,
     AwaitsRestart,
     CannotSave,
+    Unresponsive,
 }
 
 impl Core {

@@ -85,7 +85,8 @@ impl Core {
             is_fit: !is_cut_off && !self.is_recovering() && !awaits_load,
             may_stand: !self.settings.replica_no_failover
                 && !self.election.is_ending()
-                && !self.data.cannot_save,
+                && !self.data.cannot_save
+                && !self.is_unresponsive(),
             ungranted: self.ungranted_primaries(),
             request: self.has_keepers().then(|| self.request()).flatten(),
         }

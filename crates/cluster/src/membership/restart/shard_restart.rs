@@ -5,10 +5,13 @@
 //! keeper therefore saves which nodes are in sync, and vouches for those once their primary has
 //! stayed away. A replica stands for election if a majority vouches for it. Keepers with full disks cannot
 //! update their lists, so the replica must also know by itself that its files had not fallen behind.
+//!
+//! A cluster without an AOF has chosen availability over data, so there the best copy that can be reached needs no such proof.
 
 use crate::bus::status;
 use crate::membership::core::Core;
 use crate::membership::election::lag::LOAD_SIGN_MS_MIN;
+use crate::membership::event::Persistence;
 use crate::membership::node::{Health, Node, NodeKey};
 use crate::node_id::NodeId;
 use crate::roster::{Message, Mode};
@@ -48,7 +51,7 @@ impl Core {
                 && copies.all(|other| self.compare_copies(node, other).is_ge());
             // A primary that writes nothing leaves no listed node behind.
             let is_stopped = match primary.key == me {
-                true => self.is_recovering() || self.lacks_majority(),
+                true => self.is_recovering() || self.lacks_majority() || self.is_stepping_down(),
                 false => primary.reports(status::RECOVERING) || primary.without_majority.is_some(),
             };
             let is_idle =
@@ -102,14 +105,40 @@ impl Core {
     fn has_waited_for_primary(&self) -> bool {
         let Some(primary) = self.followed_node() else { return false };
         let Health::Failed(failed) = primary.health else { return false };
-        let is_loading = !self.is_in_contact(primary)
-            && self.data.primary_reached.is_some_and(|at| self.since(at) < LOAD_SIGN_MS_MIN);
         let is_back = |node: &Node| {
             node.key == self.members.me.key || self.is_reached(node) && !node.is_loading()
         };
-        let is_complete = !is_loading && self.members.replicas_of(primary.key).all(is_back);
+        let is_complete =
+            !self.seems_to_load(primary) && self.members.replicas_of(primary.key).all(is_back);
         self.since(self.restart.shard_restart.started) >= self.timeout()
             && (is_complete || self.since(failed) >= self.timers().revival())
+    }
+
+    /// A primary opens its client port before it loads, and its bus afterwards.
+    fn seems_to_load(&self, primary: &Node) -> bool {
+        !self.is_in_contact(primary)
+            && self.data.primary_reached.is_some_and(|at| self.since(at) < LOAD_SIGN_MS_MIN)
+    }
+
+    /// Whether this replica may lead a shard without an AOF, whatever the age of its copy. An empty one may only where no snapshot
+    /// is expected either, and while no node is loading one.
+    pub(in crate::membership) fn may_lead_without_aof(&self) -> bool {
+        let has_data = self.shard_offset() > 0;
+        let is_allowed = match self.data.persistence {
+            Persistence::Aof => false,
+            Persistence::Snapshots => has_data,
+            Persistence::None => true,
+        };
+        let loads = || {
+            self.followed_node().is_some_and(|primary| self.seems_to_load(primary))
+                || self.rivals().any(Node::is_loading)
+        };
+        is_allowed
+            && self.has_keepers()
+            && self.has_waited_for_primary()
+            && self.primary_with_more_data().is_none()
+            && !self.rivals().any(|rival| self.is_further(rival))
+            && (has_data || !loads())
     }
 
     /// Whether this replica may lead although it has not been in sync lately. After a restart it must have an AOF of the shard's

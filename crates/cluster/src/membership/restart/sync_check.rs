@@ -9,7 +9,7 @@ use larder_base::time::Millis;
 use crate::bus::{Header, Kind, status};
 use crate::membership::action::LogLevel;
 use crate::membership::core::Core;
-use crate::membership::event::{DataReport, LinkId};
+use crate::membership::event::{DataReport, LinkId, Persistence};
 use crate::membership::node::{Node, NodeKey};
 use crate::node_id::NodeId;
 use crate::replication::{Era, PrimaryDescription, ReplicationId, Source, Version};
@@ -165,14 +165,16 @@ impl Core {
         Ok(())
     }
 
-    /// Whether this replica's further writes have lost, because its restarted primary has gone on. It then sets its AOF aside and
-    /// syncs. Without keepers or an AOF, an operator chooses between the two copies.
+    /// Whether this replica's further writes have lost, because its restarted primary has gone on. It then sets its files aside and
+    /// syncs. Without keepers, or while an AOF is incomplete, an operator chooses between the two copies.
     fn has_lost_to_primary(&self) -> bool {
         let is_overdue = |since| self.since(since) > self.timers().better_copy();
         let goes_on = self.restart.following.comparison == Comparison::Diverged
             || self.restart.following.behind_since.is_some_and(is_overdue)
                 && self.followed_node().is_some_and(|it| it.is_ok() && !it.is_resigning());
-        goes_on && self.has_keepers() && self.data.has_aof
+        goes_on
+            && self.has_keepers()
+            && (self.data.has_aof || self.data.persistence != Persistence::Aof)
     }
 
     /// Whether a full sync would delete writes that the primary lacks, or may lack.

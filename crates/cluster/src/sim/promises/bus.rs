@@ -10,6 +10,7 @@ use crate::bus::{self, Body, Decoded};
 use crate::membership::{Action, Event, Lasting, LinkId, LogLevel};
 use crate::replication::Position;
 use crate::roster;
+use crate::routing::RoutingTable;
 
 /// A connection attempt that gets no answer is repeated after this time, as by TCP.
 const RETRY_MS: i64 = 1000;
@@ -22,6 +23,12 @@ fn announces_roster(frame: &[u8]) -> bool {
         return false;
     };
     matches!(roster::Message::decode(&bytes), Some(roster::Message::Chosen(_)))
+}
+
+/// Whether the bus thread waits for the exclusive section to execute an action.
+fn needs_workers(action: &Action, installed: &RoutingTable) -> bool {
+    matches!(action, Action::Route(table) if table.role != installed.role)
+        || matches!(action, Action::BecomePrimary { .. } | Action::PauseWrites { .. })
 }
 
 impl World {
@@ -124,12 +131,17 @@ impl World {
     /// The bus thread runs until it has nothing to do, or waits for the disk.
     pub fn run_bus(&mut self, machine: usize) {
         let clock = self.machines[machine].clock(self.now);
+        let is_stuck = self.machines[machine].stuck_since.is_some();
         while self.has_saved(machine) {
             let process = self.machines[machine].process.as_mut().expect("it runs");
             if process.actions.is_empty() {
                 process.fence(clock);
             }
-            if let Some(action) = process.actions.pop_front() {
+            if is_stuck
+                && process.actions.front().is_some_and(|it| needs_workers(it, &process.table))
+            {
+                return;
+            } else if let Some(action) = process.actions.pop_front() {
                 self.act(machine, action);
             } else if let Some(event) = process.inbox.pop_front() {
                 process.core.handle(clock, event);

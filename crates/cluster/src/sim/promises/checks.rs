@@ -4,6 +4,7 @@ use super::audit::Shard;
 use super::journal::{Write, slot_of};
 use super::setup::Mode;
 use super::world::World;
+use crate::membership::Persistence;
 use crate::node_id::NodeId;
 use crate::replication::SyncState;
 use crate::routing::{ClusterState, Role};
@@ -78,6 +79,9 @@ impl World {
                 "node {winner} lacks {lost} writes, which these faults must not lose"
             ));
         }
+        if self.setup.persistence != Persistence::Aof {
+            return self.check_best_copy(winner, copy, before);
+        }
         // Nothing tells a node that its files are an old image, as long as no better copy is present.
         if !self.contains(copy, before.safe) && !self.audit.members[winner].has_old_files {
             return Err(format!("node {winner} lacks writes that all members had on their disks"));
@@ -86,6 +90,10 @@ impl World {
         if self.setup.mode == Mode::Votes && self.audit.members[winner].has_old_files {
             return Ok(());
         }
+        self.check_best_copy(winner, copy, before)
+    }
+
+    fn check_best_copy(&self, winner: usize, copy: Write, before: &Shard) -> Result<(), String> {
         let began = self.now - 2 * self.setup.timeout - 8 * self.audit.fsync_ms_max;
         let is_better = |other: &usize| {
             let is_present = self.audit.members[*other].healthy_since.is_some_and(|at| at < began)
@@ -131,7 +139,12 @@ impl World {
     fn is_healthy(&self, machine: usize) -> bool {
         let this = &self.machines[machine];
         let is_cut = self.cuts.iter().chain(&self.drops).any(|(from, _)| *from == machine);
-        this.running().is_some() && !this.hangs() && !this.lags && !is_cut && !this.is_removed
+        this.running().is_some()
+            && !this.hangs()
+            && !this.lags
+            && !is_cut
+            && !this.is_removed
+            && this.stuck_since.is_none()
     }
 
     pub fn check_step(&mut self) -> Result<(), String> {
@@ -208,7 +221,11 @@ impl World {
             let member = &self.audit.members[**machine];
             let has_data = match self.setup.mode {
                 Mode::NoLoss => self.living_members(shard).contains(machine),
-                Mode::Keepers | Mode::Votes => member.may_lead,
+                Mode::Keepers | Mode::Votes => match self.setup.persistence {
+                    Persistence::Aof => member.may_lead,
+                    Persistence::Snapshots => self.process(**machine).last.depth > 0,
+                    Persistence::None => true,
+                },
             };
             has_data
                 && self.machines[**machine].shard == Some(shard)

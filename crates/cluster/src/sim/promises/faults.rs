@@ -3,7 +3,7 @@
 use super::machine::{DiskFault, Files, Process};
 use super::setup::{Mode, zone_name};
 use super::world::{STEP_MS, World};
-use crate::membership::{Command, Event, FailoverKind, Settings, ShutdownStep};
+use crate::membership::{Command, Event, FailoverKind, Persistence, Settings, ShutdownStep};
 use crate::replication::Position;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +32,10 @@ pub enum Kind {
     Cut(usize),
     /// The machine can call no other.
     Firewall,
+    /// No other machine can call it.
+    Deaf,
+    /// One of its workers is stuck.
+    Stuck,
     /// Its packets do not reach this one.
     Drop(usize),
     /// Its replication link carries nothing.
@@ -153,6 +157,8 @@ impl World {
             Kind::SlowLinks(ms) => self.machines[machine].extra_delay_ms = ms,
             Kind::Cut(other) => self.cuts.extend((other != machine).then_some((machine, other))),
             Kind::Firewall => self.cuts.extend(others.into_iter().map(|it| (machine, it))),
+            Kind::Deaf => self.cuts.extend(others.into_iter().map(|it| (it, machine))),
+            Kind::Stuck => _ = self.machines[machine].stuck_since.get_or_insert(now),
             Kind::Drop(other) => self.drops.extend((other != machine).then_some((machine, other))),
             Kind::Lag => self.machines[machine].lags = true,
             Kind::Disk(fault) => self.machines[machine].disk_fault = Some((fault, now)),
@@ -207,6 +213,8 @@ impl World {
             Kind::NoNews => self.machines[machine].misses_rosters = false,
             Kind::SlowLinks(_) => self.machines[machine].extra_delay_ms = 0,
             Kind::Cut(_) | Kind::Firewall => self.cuts.retain(|(from, _)| *from != machine),
+            Kind::Deaf => self.cuts.retain(|(_, to)| *to != machine),
+            Kind::Stuck => self.machines[machine].stuck_since = None,
             Kind::Lag => self.machines[machine].lags = false,
             Kind::Disk(_) => self.machines[machine].disk_fault = None,
             Kind::SlowDisk(_) => self.machines[machine].fsync_ms = self.setup.fsync_ms,
@@ -235,6 +243,7 @@ impl World {
         this.write_files(self.now, true);
         let saves = |it: &&Process| {
             this.disk_fault.is_none()
+                && this.persistence != Persistence::None
                 && it.save.is_none()
                 && (!this.has_aof || self.now >= it.rewrites_until)
         };

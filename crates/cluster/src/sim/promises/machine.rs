@@ -11,7 +11,9 @@ use super::network::host;
 use super::pending::{Downlink, Job, Message, Reply, Uplink};
 use super::setup::Setup;
 use crate::fence::{self, Access, WhenDown};
-use crate::membership::{Action, Core, DataReport, Event, Settings};
+use crate::membership::{
+    Action, Core, DataReport, Event, Persistence, Settings, Stall, StallCause,
+};
 use crate::policy;
 use crate::replication::{Position, ReplicationHistory, ReplicationId};
 use crate::roster::Ledger;
@@ -102,6 +104,7 @@ pub struct Process {
     pub stream: Stream,
     pub last_heard: Option<Millis>,
     pub primary_reached: Option<Millis>,
+    pub replica_heard: Option<Millis>,
     /// Until then the AOF has no base, and the files keep their earlier content.
     pub rewrites_until: i64,
     /// The sync of the AOF that is running, and its end.
@@ -132,6 +135,9 @@ pub struct Machine {
     /// `appendonly yes`, and `appendfsync always`.
     pub has_aof: bool,
     pub syncs: bool,
+    pub persistence: Persistence,
+    /// Since when one of its workers has been stuck. The others go on.
+    pub stuck_since: Option<i64>,
     pub files: Files,
     /// The files that a power cut leaves.
     pub synced: Files,
@@ -189,6 +195,7 @@ impl Process {
             stream: Stream::Down { retry_at: 0 },
             last_heard: None,
             primary_reached: None,
+            replica_heard: None,
             rewrites_until: 0,
             fsync: None,
             replicated: last,
@@ -232,6 +239,8 @@ impl Machine {
             rate,
             has_aof: setup.has_aof,
             syncs: setup.syncs_on(number),
+            persistence: setup.persistence,
+            stuck_since: None,
             files: Files::default(),
             synced: Files::default(),
             process: None,
@@ -340,6 +349,13 @@ impl Machine {
             primary_reached: process.primary_reached,
             has_stale_files: !self.files.has_marker,
             cannot_save: disk.cannot_save(self.timers()),
+            persistence: self.persistence,
+            stall: self.stuck_since.map(|since| Stall {
+                cause: StallCause::Worker,
+                age_ms: now - since,
+                lasted_ms: now - since,
+            }),
+            replica_heard: process.replica_heard,
         }
     }
 

@@ -28,6 +28,8 @@ mod setup;
 mod slow_disks;
 mod streams;
 mod tests;
+mod unresponsive;
 mod variants;
 mod votes;
+mod without_aof;
 mod world;

@@ -70,20 +70,20 @@ impl World {
     }
 
     /// The primary of the first shard, and its replicas.
-    fn first_shard(&self) -> (usize, Vec<usize>) {
+    pub fn first_shard(&self) -> (usize, Vec<usize>) {
         let primary = self.primary_of(0).expect("the cluster is whole");
         let is_replica = |it: &usize| *it != primary && self.machines[*it].shard == Some(0);
         (primary, self.members().filter(is_replica).collect())
     }
 
     /// A time that is drawn in thirtieths of the node timeout.
-    fn span(&mut self, choices: &[i64]) -> i64 {
+    pub fn span(&mut self, choices: &[i64]) -> i64 {
         let ms = pick(&mut self.rng, choices) * self.setup.timeout / 30;
         ms + self.rng.below(100).cast_signed()
     }
 
     /// Up to four faults, which often overlap. At most one loses a folder, because two can take the files of the majority.
-    fn draw_plan(&mut self) -> Vec<Fault> {
+    pub fn draw_plan(&mut self) -> Vec<Fault> {
         let (mut plan, mut at) = (Vec::<Fault>::new(), 0);
         for _ in 0..=self.rng.below(4) {
             let [one, other] = [(); 2].map(|()| self.any_member());
@@ -178,7 +178,7 @@ impl World {
     }
 
     /// A shard needs an operator only if its primary's files are gone, and no other member was in sync.
-    fn promote_if_no_replica_may_lead(&mut self) -> Result<(), String> {
+    pub fn promote_if_no_replica_may_lead(&mut self) -> Result<(), String> {
         for shard in 0..self.setup.shards {
             let members: Vec<usize> =
                 self.members().filter(|it| self.machines[*it].shard == Some(shard)).collect();

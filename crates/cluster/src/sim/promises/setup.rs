@@ -4,7 +4,7 @@ use larder_base::Rng;
 
 use super::network::host;
 use crate::bus::ClusterSecret;
-use crate::membership::{Seed, Settings};
+use crate::membership::{Persistence, Seed, Settings};
 
 /// The failover mode of the cluster. It also determines when a write is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +36,8 @@ pub struct Setup {
     pub timeout: i64,
     /// `appendonly yes`. A node without it saves its data only at a shutdown.
     pub has_aof: bool,
+    /// What the nodes report of that. With save points, a snapshot is saved at a shutdown and after a full sync.
+    pub persistence: Persistence,
     /// `appendfsync always`.
     pub syncs: bool,
     /// Every other machine has the opposite of `syncs`.
@@ -66,6 +68,7 @@ impl Setup {
             has_witness,
             timeout: pick(rng, &[1000, 3000, 3000, 3000, 3000, 15_000]),
             has_aof: true,
+            persistence: Persistence::Aof,
             syncs,
             mixes_syncs: false,
             batches: !syncs && rng.below(4) > 0,

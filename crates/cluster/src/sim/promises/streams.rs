@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::journal::Write;
 use super::machine::{Aof, Stream};
 use super::world::World;
-use crate::membership::Event;
+use crate::membership::{Event, Persistence};
 use crate::replication::{LAG_MS_MAX, Offset, Position, Source};
 use crate::roster::Credentials;
 use crate::roster::flaws::{self, Flaw};
@@ -76,7 +76,9 @@ impl World {
             self.tell(replica, None);
         } else if flows && !*is_closed {
             // Keep-alives count as signs of life too.
-            let source = self.machines[primary].process.as_deref_mut();
+            let heard = self.machines[primary].clock(self.now);
+            let mut source = self.machines[primary].process.as_deref_mut();
+            source.iter_mut().for_each(|it| it.replica_heard = Some(heard));
             source
                 .into_iter()
                 .filter(|it| it.replicated.depth < last.depth)
@@ -222,7 +224,7 @@ impl World {
         process.history.replace(snapshot.history);
         (process.last, process.fsync) = (snapshot.last, None);
         process.rewrites_until = self.now + self.setup.rewrite_ms;
-        if self.setup.rewrite_ms == 0 || !this.has_aof {
+        if (self.setup.rewrite_ms == 0 || !this.has_aof) && this.persistence != Persistence::None {
             (this.files.aof, this.synced.aof) = (Some(snapshot), Some(snapshot));
         }
         if let Stream::Copying { events, .. } = &mut process.stream {

@@ -16,9 +16,14 @@ use super::restarts::{
 };
 use super::rounds::{run, run_dying_candidates};
 use super::setup::{Mode, Setup};
+use super::unresponsive::{
+    keep_a_primary_without_a_successor, replace_an_unresponsive_primary,
+    run_with_unresponsive_nodes, slow_down_repeated_stalls,
+};
 use super::votes::{
     lose_a_primary_without_keepers, restart_without_the_successor, return_with_fewer_slots,
 };
+use super::without_aof::{run_without_aof, serve_without_the_former_primary};
 use super::world::{STEP_MS, World};
 use crate::sim::scenarios::for_each_seed;
 
@@ -95,6 +100,24 @@ fn loading_voters_break_no_promise_under_random_faults() {
 #[test]
 fn unequal_timeouts_give_no_two_primaries_under_random_faults() {
     for_each_seed(5, run_with_unequal_timeouts);
+}
+
+#[test]
+fn stuck_and_uncallable_nodes_break_no_promise_under_random_faults() {
+    for_each_seed(6, run_with_unresponsive_nodes);
+}
+
+#[test]
+fn an_unresponsive_primary_is_replaced_only_if_that_helps() {
+    for_each_seed(8, replace_an_unresponsive_primary);
+    for_each_seed(3, keep_a_primary_without_a_successor);
+    for_each_seed(1, slow_down_repeated_stalls);
+}
+
+#[test]
+fn a_cluster_without_an_aof_needs_no_operator_under_random_faults() {
+    for_each_seed(8, run_without_aof);
+    for_each_seed(4, serve_without_the_former_primary);
 }
 
 #[test]

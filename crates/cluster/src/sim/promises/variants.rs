@@ -14,6 +14,7 @@ use super::restarts::{
 use super::rounds::run;
 use super::setup::Mode;
 use super::slow_disks::{abandon_a_proposal, crash_among_five_copies, crash_beside_standstills};
+use super::unresponsive::replace_an_unresponsive_primary;
 use super::votes::{
     lose_a_primary_without_keepers, restart_without_the_successor, return_with_fewer_slots,
 };
@@ -38,6 +39,7 @@ const OF_FAILOVER: &[(Flaw, Run, u64)] = &[
     (Flaw::LoadingNodeConfirmsRestart, restart_empty_beside_loading_replicas, 0),
     (Flaw::LoadingNodeVotesForAnyCopy, fail_beside_a_stale_replica, 0),
     (Flaw::RescuedNodeClaimsLate, rescue_beside_a_firewall, 0),
+    (Flaw::UnresponsivePrimaryAcknowledges, replace_an_unresponsive_primary, 0),
     (Flaw::StandstillEndsCandidacy, crash_beside_standstills, 0),
     (Flaw::GuardedPrimaryIgnoresLostMajority, cut_a_primary_from_the_keepers, 0),
     (Flaw::PrimaryWithoutTermFeedsReplicas, switch_off_beside_a_restarted_primary, 0),
