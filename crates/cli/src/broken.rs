@@ -13,6 +13,7 @@ use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
 pub fn end_at_once() {
     panic::set_hook(Box::new(|what| {
         log::warning(&format!("BUG, the server ends: {what}"));
+        log::flush();
         process::abort();
     }));
 }

@@ -267,6 +267,8 @@ config! {
     busy_reply_threshold: i64 = "busy-reply-threshold",
     /// Milliseconds that it may run at all.
     script_time_limit: u64 = "script-time-limit",
+    /// Whether a cluster with keepers ends a script that keeps other clients waiting.
+    cluster_end_busy_scripts: bool = "cluster-end-busy-scripts",
     /// The dialect of a query that names none.
     search_default_dialect: usize = "search-default-dialect",
     /// Milliseconds that a search may take by default; 0 = no limit.

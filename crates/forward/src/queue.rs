@@ -27,7 +27,7 @@ use self::absence::Silence;
 use self::blocking::Interrupt;
 pub use self::loss::Lost;
 use self::order::Standing;
-use crate::frame::{TIMED_OUT, error};
+use crate::frame::{HOME_IS_AWAY, TIMED_OUT, error};
 use crate::join::{Join, Joined, Plan};
 use crate::line::Member;
 use crate::part::{Kind, LinkId, Part, Target, Watched};
@@ -96,6 +96,11 @@ pub trait Network {
 
     /// Whether a slot has had no working owner for so long that no request should wait for one.
     fn is_hopeless(&self, slot: Slot) -> bool;
+
+    /// Whether the client's database is unsharded.
+    fn is_unsharded(&self) -> bool {
+        false
+    }
 
     /// A node is late with its answer to a question for all nodes, which may be under way on `link`. Returns whether to go on
     /// without it.
@@ -462,7 +467,7 @@ impl Queue {
             State::Unsent(_)
                 if progress.is_overdue(network, now) && !self.is_advancing(progress, now) =>
             {
-                return Some(progress.failure());
+                return Some(progress.timeout(network));
             }
             State::Unsent(_) if is_abandoned && progress.standing.has_lost_owner => {
                 return Some(error(ABANDONED));
@@ -517,7 +522,7 @@ impl Queue {
                 progress.standing.has_lost_owner |= choice == Choice::Unreachable;
                 (progress.is_redirected, progress.asks) = (false, false);
                 (progress.is_delayed, progress.is_queued) = (true, false);
-                return progress.is_overdue(network, now).then(|| progress.failure());
+                return progress.is_overdue(network, now).then(|| progress.timeout(network));
             }
         }
         None
@@ -706,6 +711,14 @@ impl Progress {
     /// The reply of a part that is given up. It did not run, or it only reads.
     fn failure(&self) -> Vec<u8> {
         self.refusal_or(TIMED_OUT)
+    }
+
+    /// The same for one that has found no owner in time.
+    fn timeout(&self, network: &dyn Network) -> Vec<u8> {
+        match self.part.slot().is_some() && network.is_unsharded() {
+            true => error(HOME_IS_AWAY),
+            false => self.failure(),
+        }
     }
 
     fn refusal_or(&self, text: &str) -> Vec<u8> {

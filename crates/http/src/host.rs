@@ -38,6 +38,12 @@ pub trait Host: Send + Sync + 'static {
     /// The reason, for anybody to read.
     fn readiness(&self, duty: Duty<'_>) -> Result<(), &'static str>;
 
+    /// Whether the process should keep running.
+    ///
+    /// # Errors
+    /// Why a restart would help.
+    fn liveness(&self) -> Result<(), &'static str>;
+
     /// The node ID, or the run ID of a server that is not in a cluster.
     fn id(&self) -> Option<NodeId>;
 

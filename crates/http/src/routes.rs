@@ -97,7 +97,7 @@ impl Site {
         if let "/healthz" | "/readyz" = path {
             access::admit_probe(&*self.host, origin, &request.headers)?;
             let readiness = match (path, request.uri.query()) {
-                ("/healthz", _) => Ok(()),
+                ("/healthz", _) => self.host.liveness(),
                 (_, Some("forwarding")) => self.host.readiness(Duty::Forwarding),
                 (_, Some("member")) => self.host.readiness(Duty::Member),
                 (_, Some("primary")) => self.host.readiness(Duty::Primary),

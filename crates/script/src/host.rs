@@ -47,6 +47,10 @@ pub enum Interruption {
     TimeLimit,
     /// It has written nothing, and holds up a change of the server's role.
     Failover,
+    /// It has written nothing, and other clients have been refused for long.
+    Busy,
+    /// It has written on a primary that was replaced meanwhile.
+    Demotion,
 }
 
 /// How loud a line of the log is: the constants `redis.LOG_DEBUG` to `redis.LOG_WARNING`.

@@ -369,6 +369,12 @@ fn error_text(vm: &Vm, raise: Raise) -> (Vec<u8>, Cause) {
                 (_, Some(Interruption::Failover)) => {
                     "TRYAGAIN Script was ended for a failover, and has changed nothing"
                 }
+                (_, Some(Interruption::Busy)) => {
+                    "ERR Script was ended because it kept other clients waiting (see cluster-end-busy-scripts)"
+                }
+                (_, Some(Interruption::Demotion)) => {
+                    "ERR Script was ended by a failover, and its writes are discarded"
+                }
                 (Cause::Memory, None) => "ERR Script used up its memory (see script-memory-limit)",
                 _ => "ERR Script used up its instructions",
             };

@@ -94,6 +94,13 @@ impl Host for HttpHost {
         readiness::of(&self.0, duty)
     }
 
+    fn liveness(&self) -> Result<(), &'static str> {
+        match crate::server::liveness::needs_restart(&self.0) {
+            true => Err("A worker has been stuck for a minute, and a restart loses no data."),
+            false => Ok(()),
+        }
+    }
+
     fn id(&self) -> Option<NodeId> {
         let member = self.0.cluster.table().myself().map(|node| node.id);
         member.or_else(|| NodeId::parse(self.0.run_id.as_bytes()))

@@ -27,6 +27,7 @@ pub mod settings;
 pub mod slot_wait;
 pub mod slow_scripts;
 pub mod spread;
+pub mod stalls;
 mod waking;
 pub mod worker_messages;
 
@@ -95,6 +96,8 @@ pub struct Node {
     pub budget: Budget,
     /// The running syncs, saves and slot moves.
     pub long_work: long_work::LongWork,
+    /// Whether the workers answer.
+    pub stalls: stalls::Stalls,
     /// The accounts of working memory.
     pub ledger: Arc<Ledger>,
     /// Counts the configurations that were in force: a thread that keeps a copy of options can see that the copy is old.
@@ -180,6 +183,7 @@ impl Node {
             census: RwLock::default(),
             budget: Budget::default(),
             long_work: long_work::LongWork::default(),
+            stalls: stalls::Stalls::default(),
             ledger,
             revision: AtomicU64::new(0),
             config: RwLock::new(Arc::new(Config::default())),

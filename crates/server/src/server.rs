@@ -13,6 +13,7 @@ pub mod held_settings;
 mod hosts;
 mod kept_keys;
 pub mod leaving;
+pub mod liveness;
 mod memory_accounts;
 pub mod password_file;
 pub mod protected_mode;

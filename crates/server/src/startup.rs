@@ -34,7 +34,7 @@ use crate::node::worker_messages::WorkerHandle;
 use crate::regions;
 use crate::replication::lifecycle;
 use crate::server::validation::{self, without_tls};
-use crate::server::{Server, acl_file, held_settings, protected_mode, shutdown};
+use crate::server::{Server, acl_file, held_settings, liveness, protected_mode, shutdown};
 use crate::system::delays::{Passing, stretch};
 use crate::system::descriptors::clients_possible;
 use crate::system::log::{notice, warning};
@@ -101,11 +101,14 @@ pub fn serve(
         warning(&reason);
         return Err(StartError::PortTaken(reason));
     }
+    crate::system::log::start_writer()
+        .map_err(|error| format!("No thread for the log: {error}"))?;
     let result = run(raw, config, memory, supervisor, background, memcached);
-    result.inspect_err(|error| {
-        let (StartError::PortTaken(reason) | StartError::Other(reason)) = error;
+    if let Err(StartError::PortTaken(reason) | StartError::Other(reason)) = &result {
         warning(reason);
-    })
+    }
+    crate::system::log::flush();
+    result
 }
 
 /// The same from the moment on when there is a log.
@@ -172,6 +175,8 @@ fn run(
         lifecycle::begin(&(Arc::clone(&server) as _))
             .map_err(|error| format!("No thread to follow a primary: {error}"))?;
         workers.start(&server)?;
+        liveness::start(&server, supervisor)
+            .map_err(|error| format!("No thread to probe the workers: {error}"))?;
         shutdown::review_drain(&server);
         announce(&server);
         crate::startup::launcher::start_reports(&server)?;
@@ -192,6 +197,8 @@ fn run(
     }
     drop(pid_file);
     notice("Larder is now ready to exit, bye bye...");
+    // Tools take the closed port for the end, and then read the log.
+    crate::system::log::flush();
     server.listeners.close();
     // The system takes all memory at once; giving back every record by itself would take seconds.
     std::mem::forget(server);

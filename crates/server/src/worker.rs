@@ -212,9 +212,9 @@ impl Worker {
         self.watch_listeners()?;
         let server = Arc::clone(&self.server);
         let Some(handle) = server.node.workers.get(self.number) else { return Ok(()) };
-        // INFO finds the thread by it in /proc.
-        #[cfg(target_os = "linux")]
-        handle.thread.get_or_init(rustix::thread::gettid);
+        if let Some(id) = crate::system::threads::own_id() {
+            handle.thread.get_or_init(|| id);
+        }
         self.serve(&handle.state, &server.node.stopping)
     }
 
@@ -308,6 +308,7 @@ impl Worker {
         let nanos = Ticks::now().nanos_since(begun);
         state.note_turn(nanos, commands);
         handle.note_turn(None);
+        handle.answer();
         drop(state);
         if server.replication.pacing.is_watched() {
             server.replication.pacing.end_turn(nanos);

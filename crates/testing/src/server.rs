@@ -171,7 +171,19 @@ impl Server {
     /// The text of the file `log` in its working directory.
     #[track_caller]
     pub fn log(&self) -> String {
+        self.await_log_thread();
         or_fail(fs::read_to_string(self.path("log")))
+    }
+
+    /// Larder writes its log on a thread of its own, which a line wakes before any reply that follows that line.
+    fn await_log_thread(&self) {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.child.id())).into_iter().flatten();
+        for stat in threads.flatten().map(|thread| thread.path().join("stat")) {
+            let is_busy = |text: String| text.contains("(log) R") || text.contains("(log) D");
+            while fs::read_to_string(&stat).is_ok_and(is_busy) {
+                std::thread::sleep(std::time::Duration::from_millis(1));
+            }
+        }
     }
 
     fn error(&self, what: &str) -> io::Error {

@@ -211,6 +211,12 @@ pub(super) static ROWS: &[Row] = &[
         "Milliseconds that a shard waits at most for a crashed primary to load its AOF, if no replica was in sync; 0 = no wait.",
     ),
     Row::new(
+        "cluster-end-busy-scripts",
+        Kind::Bool,
+        "yes",
+        "With keepers, ends a script that has had other clients refused with BUSY for a node timeout. If it has written, that takes a failover, which discards its writes.",
+    ),
+    Row::new(
         "cluster-manual-failover-timeout",
         Kind::Integer(1, INT),
         "5000",

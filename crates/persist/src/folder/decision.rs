@@ -27,7 +27,7 @@ pub enum Event {
     /// A client or the primary has written since the last start or save.
     Written,
     /// The server drops keys that its start has loaded from the snapshot, although no client has deleted them: they are far too many
-    /// for its memory, or an empty primary has replaced them.
+    /// for its memory, or a primary that is empty or has other data has replaced them.
     Dropped,
     /// A new AOF is about to replace any that the folder holds, to which the present data has this relation.
     NewAof(Lineage),
@@ -117,7 +117,7 @@ impl Step {
                 "The snapshot has writes that the AOF lacks, but the AOF is loaded, because the snapshot may lack all of its data",
             ),
             Step::KeepSnapshot => Some(
-                "Keys of the snapshot are dropped, because they exceed maxmemory or the primary is empty, and the next save would lose them",
+                "Keys of the snapshot are dropped, because they exceed maxmemory or the primary lacks them, and the next save would lose them",
             ),
             Step::AdoptSingleAof => {
                 Some("Successfully found an old-style AOF: it is migrated into the AOF's directory")

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
+use larder_cluster::membership::Persistence;
 use larder_engine::reporting::Ready;
 use larder_settings::{NodeName, Summary, View};
 
@@ -30,6 +31,9 @@ pub trait ClusterHost: ReplicationHost {
 
     /// Whether this node has compared its settings with the majority since its start, or has no need to.
     fn has_compared_settings(&self) -> bool;
+
+    /// What the stored settings keep on disk. A node's command line may override them, and then says nothing about the others.
+    fn stored_persistence(&self) -> Persistence;
 
     /// A reachable member that can hold settings, and has others than this node.
     fn member_with_other_settings(&self) -> Option<NodeName>;

@@ -262,6 +262,18 @@ impl Cluster {
         self.core.lock().as_ref().is_some_and(Core::may_hold_lost_writes)
     }
 
+    /// See [`Core::is_uncallable`].
+    pub fn is_uncallable(&self) -> bool {
+        self.core.lock().as_ref().is_some_and(Core::is_uncallable)
+    }
+
+    /// Whether another node has replaced this primary, which waits for the exclusive section to become its replica.
+    pub fn is_demoted(&self) -> bool {
+        self.deadline.load(Ordering::Relaxed) == i64::MIN
+            && self.table().role == Role::Primary
+            && self.newest.read().role != Role::Primary
+    }
+
     /// See [`Core::primary_status`].
     pub fn primary_status(&self) -> Option<PrimaryStatus> {
         self.core.lock().as_ref()?.primary_status()
@@ -310,7 +322,7 @@ impl Cluster {
 
     /// The table in which to look up a node that a client names. It has every node that CLUSTER NODES has shown, even while
     /// nodes.conf is still being written.
-    fn newest_table(&self) -> Arc<RoutingTable> {
+    pub fn newest_table(&self) -> Arc<RoutingTable> {
         Arc::clone(&self.newest.read())
     }
 

@@ -9,7 +9,7 @@ use larder_cluster::membership::{
 use larder_cluster::replication::{PrimaryDescription, Source};
 
 use super::host::ClusterHost;
-use super::settings::syncs_every_write;
+use super::settings::{persistence, syncs_every_write};
 use super::{Cluster, Request, moves};
 use crate::replication::primary::LinkState;
 use crate::system::clock::{now, uptime_ms};
@@ -108,6 +108,9 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         (false, _) => server.engine().journal.end().0,
     };
     let has_unreplicated_writes = server.replication().in_sync.lock().has_unreplicated_writes;
+    let config = server.node().config();
+    let script = server.node().scripts.slow.stall().filter(|_| config.cluster_end_busy_scripts);
+    let in_core_time = |at: Millis| cluster.clock().saturating_add(at.since(uptime_ms()));
     DataReport {
         unsharded: Some(server.engine().keyspace.unsharded()),
         slots_with_keys,
@@ -124,7 +127,7 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         writes_paused: cluster.pauses_writes(now()),
         operator_present: cluster.operators.any(),
         // A replica's AOF begins again with each full sync, and reports no offset until it has a base.
-        syncs: syncs_every_write(&server.node().config())
+        syncs: syncs_every_write(&config)
             && (is_replica || server.durability().durable().is_some()),
         has_aof: server.durability().durable().is_some(),
         lacks_aof_base: aof.on && aof.begins,
@@ -132,9 +135,15 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         disk_fault_ms: super::disk::fault_ms(server),
         replicas_keep_up: server.replication().replicas.all_keep_up(),
         has_unreplicated_writes,
-        primary_reached: reached.map(|at| cluster.clock().saturating_add(at.since(uptime_ms()))),
+        primary_reached: reached.map(in_core_time),
         has_stale_files: !cluster.saver.has_marker(),
         cannot_save: super::disk::cannot_save(server),
+        persistence: server.stored_persistence().max(persistence(&config)),
+        stall: [server.node().stalls.of_workers(), script]
+            .into_iter()
+            .flatten()
+            .max_by_key(|stall| stall.lasted_ms),
+        replica_heard: server.replication().replicas.last_heard().map(in_core_time),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use larder_cluster::bus::ClusterSecret;
-use larder_cluster::membership::{NoLossSettings, Seed, Settings, UpkeepSettings};
+use larder_cluster::membership::{NoLossSettings, Persistence, Seed, Settings, UpkeepSettings};
 use larder_cluster::routing::{Listing, Ports, ServicePorts};
 
 use crate::config::{self, Config, EndpointType};
@@ -137,6 +137,15 @@ pub fn syncs_every_write(config: &Config) -> bool {
     config.appendonly
         && config.appendfsync == config::AppendFsync::Always
         && !config.no_appendfsync_on_rewrite
+}
+
+/// What the options keep on disk.
+pub fn persistence(config: &Config) -> Persistence {
+    match (config.appendonly, config.save.is_empty()) {
+        (true, _) => Persistence::Aof,
+        (false, false) => Persistence::Snapshots,
+        (false, true) => Persistence::None,
+    }
 }
 
 /// An option whose value `no` lets a replica's data differ from its primary's.

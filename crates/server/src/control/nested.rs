@@ -20,7 +20,7 @@ use crate::server::Server;
 /// The locked slots of a script, or of a transaction with scripts or messages, and what it has done to them.
 pub(super) struct Locked<'c> {
     pub execution: Execution<'c, 'c>,
-    /// The server has stopped in the middle of a script, so nothing is journaled.
+    /// The server has stopped or was demoted in the middle of a script, so nothing is journaled.
     pub is_cut_off: bool,
 }
 
@@ -75,10 +75,14 @@ impl<'c> Locked<'c> {
         if let Some(unit) = execution.take_unit().filter(|_| !*is_cut_off) {
             unit.record(execution.keys().db());
         }
-        for message in call.postponed.take().into_iter().flatten() {
+        for message in call.postponed.take().filter(|_| !*is_cut_off).into_iter().flatten() {
             server.node.engine.journal.append_stream_only(&message);
         }
         execution.commit(call.runner.stats, call.runner.ready);
+        if *is_cut_off {
+            // A blocked client must not get an element that no copy has.
+            call.runner.ready.clear();
+        }
     }
 }
 

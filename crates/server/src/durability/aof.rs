@@ -525,7 +525,15 @@ impl Writer {
         });
         drop(closing);
         match ended {
-            Ok(_) => notice("The append-only file was forced to disk and closed"),
+            Ok(_) => {
+                notice("The append-only file was forced to disk and closed");
+                if !self.server.node().config().appendonly {
+                    let folder = format!("{}/{}", config.dir, config.appenddirname);
+                    warning(&format!(
+                        "The AOF is off, but its data stays in {folder}. `larder discard-aof {folder}` deletes it"
+                    ));
+                }
+            }
             Err(Trouble::Disk(error)) => {
                 warning(&format!(
                     "The end of the append-only file is not on disk: {}",

@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use larder_base::time::Millis;
 use parking_lot::Mutex;
 
-use crate::system::clock::uptime_ms;
+use crate::system::clock::{Instant, uptime_ms};
 use crate::system::threads;
 
 /// One fsync of this length makes a disk slow.
@@ -34,6 +34,8 @@ struct Times {
     /// When the last fsync ended, and how long it took.
     last: Option<(Millis, i64)>,
     slow_in_a_row: u32,
+    /// The same duration in microseconds, and without a limit on its age.
+    last_micros: u64,
 }
 
 impl SyncTimes {
@@ -58,13 +60,19 @@ impl SyncTimes {
 
     /// Runs one fsync.
     pub(super) fn measure<R>(&self, fsync: impl FnOnce() -> R) -> R {
-        let begun = uptime_ms();
+        let (begun, exactly) = (uptime_ms(), Instant::now());
         let result = fsync();
         let (mut times, now) = (self.0.lock(), uptime_ms());
         let is_slow = now.since(begun) >= STEADILY_SLOW_MS;
         times.slow_in_a_row = if is_slow { times.slow_in_a_row.saturating_add(1) } else { 0 };
         times.last = Some((now, now.since(begun)));
+        times.last_micros = u64::try_from(exactly.elapsed().as_micros()).unwrap_or(u64::MAX);
         result
+    }
+
+    /// How many microseconds the last fsync took; 0 before the first.
+    pub fn last_micros(&self) -> u64 {
+        self.0.lock().last_micros
     }
 
     /// Says whether writes depend on the running sync after all.

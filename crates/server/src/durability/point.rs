@@ -16,7 +16,7 @@ pub struct Point {
 
 impl Point {
     /// The AUX field with the ancestry.
-    pub(super) const ANCESTRY: &str = "larder-ancestry";
+    pub(crate) const ANCESTRY: &str = "larder-ancestry";
 
     /// The point of loaded data, whose files have last recorded this ancestry.
     pub(super) fn loaded(

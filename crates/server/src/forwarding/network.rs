@@ -179,6 +179,14 @@ impl Network for ClientNetwork<'_> {
         true
     }
 
+    fn is_unsharded(&self) -> bool {
+        let keyspace = &self.turn.server.node.engine.keyspace;
+        self.state
+            .profile
+            .as_ref()
+            .is_some_and(|profile| keyspace.is_unsharded(DbIndex(profile.db)))
+    }
+
     fn is_hopeless(&self, slot: Slot) -> bool {
         self.view.is_hopeless(slot, self.turn.now)
     }

@@ -10,7 +10,7 @@ use larder_http::Duty;
 use parking_lot::Mutex;
 
 use crate::replication::primary::LinkState;
-use crate::server::Server;
+use crate::server::{Server, liveness};
 use crate::system::clock::{Instant, now};
 
 /// The node timeouts in which a failover ends, even if its first election fails.
@@ -52,6 +52,12 @@ fn of_running(server: &Server, duty: Duty<'_>) -> Result<(), &'static str> {
         return Err(
             "This node cannot save its cluster configuration: its disk hangs, fails or is full.",
         );
+    }
+    // A primary that no replica can replace serves on as well as it can.
+    if liveness::stuck_ms(server).is_some()
+        && (server.replication.is_replica() || !server.cluster.is_before_deadline(now()))
+    {
+        return Err("A worker of this node does not answer.");
     }
     if duty == Duty::Data && server.durability.aof.hangs_ms().is_some() {
         return Err("The disk of this node hangs.");
@@ -174,6 +180,9 @@ fn explain(reason: DownReason) -> &'static str {
             "This node cannot reach a majority of the primaries, or of the keepers."
         }
         DownReason::Removed => REMOVED,
+        DownReason::Unresponsive => {
+            "This primary is stuck or cannot be called, and waits for a replica to take over."
+        }
         DownReason::Unconfirmed => "This primary cannot get its writes confirmed.",
         DownReason::LostData => "This node has lost data, and waits for a replica to take over.",
     }

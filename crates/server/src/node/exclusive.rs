@@ -23,7 +23,7 @@ impl Node {
     /// state, and must not be a worker or long work.
     pub fn exclusively<R>(&self, work: impl FnOnce(&mut Others<'_>) -> R) -> R {
         let _only = self.exclusive.lock();
-        work(&mut self.all_states())
+        self.run_with(self.all_states(), work)
     }
 
     /// The same, unless `stop` comes first: from a thread that is in the exclusive section and waits for the caller.
@@ -35,7 +35,7 @@ impl Node {
         const LOOK: Duration = Duration::from_millis(10);
         while !stop.load(Ordering::Acquire) {
             if let Some(_only) = self.exclusive.try_lock_for(LOOK) {
-                return Some(work(&mut self.all_states()));
+                return Some(self.run_with(self.all_states(), work));
             }
         }
         None
@@ -49,8 +49,8 @@ impl Node {
         let _only = self.exclusive.try_lock_for(PATIENCE)?;
         let mut busy = self.workers.len();
         let all = self.states_with(&mut busy, PATIENCE);
-        let mut all = all.or_else(|| self.states_with(&mut busy, PATIENCE))?;
-        Some(work(&mut all))
+        let all = all.or_else(|| self.states_with(&mut busy, PATIENCE))?;
+        Some(self.run_with(all, work))
     }
 
     /// The same for a caller that tries again soon. No further long work starts until then.
@@ -68,6 +68,10 @@ impl Node {
         if self.scheduler.gathering.is_locked() {
             drop(self.scheduler.gathering.lock());
         }
+    }
+
+    fn run_with<R>(&self, mut all: States<'_>, work: impl FnOnce(&mut Others<'_>) -> R) -> R {
+        self.stalls.beside_exclusive(|| work(&mut all))
     }
 
     /// Workers that have stopped return no tickets. An orderly shutdown begins in the exclusive section, and so leaves none.

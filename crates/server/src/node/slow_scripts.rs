@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
+use larder_cluster::membership::{Stall, StallCause};
 use larder_commands::CommandError;
 use larder_protocol::Reply;
 use larder_script::Scripts;
@@ -37,9 +39,16 @@ pub struct SlowScript {
     pub has_written: AtomicBool,
     /// It is to end.
     pub is_killed: AtomicBool,
+    /// When another client first and last got BUSY while it ran.
+    pub refusals: Mutex<Option<(Instant, Instant)>>,
 }
 
 impl SlowScript {
+    /// For how long it has had other clients refused.
+    pub fn refusing_ms(&self) -> i64 {
+        self.refusals.lock().map_or(0, |(first, last)| millis(last.duration_since(first)))
+    }
+
     /// What others are told who cannot be served meanwhile.
     pub fn busy(&self) -> CommandError {
         match self.function {
@@ -47,6 +56,10 @@ impl SlowScript {
             None => BUSY_WITH_SCRIPT,
         }
     }
+}
+
+fn millis(time: Duration) -> i64 {
+    i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// What a server knows of scripts.
@@ -108,6 +121,38 @@ impl SlowScripts {
         self.running.lock().first().map(|script| script.busy())
     }
 
+    /// A client has got BUSY. Any of the slow scripts may be the cause.
+    pub fn note_refusal(&self) {
+        let now = Instant::now();
+        for script in self.running.lock().iter() {
+            script.refusals.lock().get_or_insert((now, now)).1 = now;
+        }
+    }
+
+    /// A script is ended for the refusals, so they no longer count against those that have written.
+    pub fn acquit_writers(&self) {
+        let scripts = self.running.lock();
+        let writers = scripts.iter().filter(|script| script.has_written.load(Ordering::Acquire));
+        writers.for_each(|script| *script.refusals.lock() = None);
+    }
+
+    /// The longest time for which a script has had other clients refused.
+    pub fn refusing_ms(&self) -> i64 {
+        self.running.lock().iter().map(|script| script.refusing_ms()).max().unwrap_or(0)
+    }
+
+    /// The stall that only a failover can end. A script that has not written and is as much to blame is ended first.
+    pub fn stall(&self) -> Option<Stall> {
+        let scripts = self.running.lock();
+        let is_reader = |script: &SlowScript| !script.has_written.load(Ordering::Acquire);
+        let worst = scripts.iter().max_by_key(|it| (it.refusing_ms(), is_reader(it)))?;
+        (!is_reader(worst)).then(|| Stall {
+            cause: StallCause::Script,
+            age_ms: millis(worst.began.elapsed()),
+            lasted_ms: worst.refusing_ms(),
+        })
+    }
+
     /// SCRIPT KILL, or FUNCTION KILL: ends all of that kind that have written nothing.
     ///
     /// # Errors
@@ -153,8 +198,7 @@ impl SlowScripts {
                 reply.bulk(if is_redacted && at > 1 { REDACTED } else { word });
             }
             reply.bulk(b"duration_ms");
-            let millis = running.began.elapsed().as_millis();
-            reply.integer(i64::try_from(millis).unwrap_or(i64::MAX));
+            reply.integer(millis(running.began.elapsed()));
         })
     }
 }

@@ -168,6 +168,8 @@ pub struct WorkerHandle {
     listeners: AtomicBool,
     /// When its present turn began; the end of time between two.
     turn: AtomicI64,
+    /// It has ended a turn since the last probe.
+    has_answered: AtomicBool,
 }
 
 impl WorkerHandle {
@@ -183,12 +185,24 @@ impl WorkerHandle {
             overrun: Mutex::default(),
             listeners: AtomicBool::new(false),
             turn: AtomicI64::new(Millis::MAX.get()),
+            has_answered: AtomicBool::new(true),
         }
     }
 
     /// A turn of its event loop begins then, or is over.
     pub fn note_turn(&self, begun: Option<Millis>) {
         self.turn.store(begun.unwrap_or(Millis::MAX).get(), Ordering::Relaxed);
+    }
+
+    /// A turn is complete, which answers the probe.
+    #[inline]
+    pub fn answer(&self) {
+        self.has_answered.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether it has answered since the last call.
+    pub(super) fn take_answer(&self) -> bool {
+        self.has_answered.swap(false, Ordering::Relaxed)
     }
 
     /// Whether it is still in a turn that began before then.

@@ -1,10 +1,12 @@
-//! The metrics of long requests.
+//! The metrics of long requests, and of what else keeps a node from keeping up.
 
 use crate::observe::metric::Unit::{Milliseconds, Number};
 use crate::observe::metric::Value::{Count, Word};
 use crate::observe::metric::{Column, Layout, Metric, Table};
 use crate::scheduler::queues::Resource;
 use crate::scheduler::rules::Running;
+use crate::server::liveness;
+use crate::system::log;
 
 /// How many there are.
 pub const COUNTS: &[Metric] = &[
@@ -28,6 +30,27 @@ pub const COUNTS: &[Metric] = &[
         Number,
         "Long requests since the server started.",
         |s| Count(s.server.node.scheduler.rules().started()),
+    ),
+    Metric::gauge(
+        "busy_script_ms",
+        Milliseconds,
+        "For how long a script has had other clients refused with BUSY; 0 below the node timeout.",
+        |s| {
+            let ms = s.server.node.scripts.slow.refusing_ms().unsigned_abs();
+            Count(if ms >= s.options.cluster_node_timeout { ms } else { 0 })
+        },
+    ),
+    Metric::gauge(
+        "stuck_worker_ms",
+        Milliseconds,
+        "For how long a worker has not answered; 0 below the node timeout.",
+        |s| Count(liveness::stuck_ms(s.server).map_or(0, i64::unsigned_abs)),
+    ),
+    Metric::counter(
+        "log_lines_dropped",
+        Number,
+        "Lines that were dropped because the log took them too slowly.",
+        |_| Count(log::dropped_lines()),
     ),
 ];
 

@@ -3,6 +3,7 @@
 use larder_cluster::NodeId;
 use larder_cluster::membership::RosterStatus;
 
+use crate::cluster::settings::syncs_every_write;
 use crate::observe::metric::Unit::{Bytes, Flag, Microseconds, Number};
 use crate::observe::metric::Value::{Absent, Count, Text};
 use crate::observe::metric::{Metric, Value};
@@ -28,6 +29,12 @@ pub const NO_LOSS: &[Metric] = &[
             if s.options.cluster_witness { Count(1) } else { Absent }
         },
     ),
+    Metric::gauge(
+        "cluster_uncallable",
+        Flag,
+        "Whether most keepers and all replicas cannot call this node, although its own calls get out.",
+        |s| of_roster(s, |_| Value::flag(s.server.cluster.is_uncallable())),
+    ),
     Metric::gauge("no_loss_enabled", Flag, "Whether the cluster is in no-loss mode.", |s| {
         of_roster(s, |roster| Count(roster.is_no_loss.into()))
     }),
@@ -36,6 +43,16 @@ pub const NO_LOSS: &[Metric] = &[
         Flag,
         "Whether this node holds every acknowledged write of its shard.",
         |s| of_no_loss(s, |roster| Count(roster.is_member.into())),
+    ),
+    Metric::gauge(
+        "no_loss_unsynced",
+        Flag,
+        "Whether this node has data, and acknowledges writes before an AOF has synced them.",
+        |s| {
+            of_no_loss(s, |_| {
+                Value::flag(!s.options.cluster_witness && !syncs_every_write(&s.options))
+            })
+        },
     ),
     Metric::gauge(
         "no_loss_members",

@@ -5,7 +5,9 @@ use larder_engine::restrictions::Restriction;
 use crate::durability::aof_state::Status;
 use crate::durability::progress::Figures;
 use crate::observe::metric::Metric;
-use crate::observe::metric::Unit::{Bytes, Flag, Milliseconds, Number, Percentage, Seconds};
+use crate::observe::metric::Unit::{
+    Bytes, Flag, Microseconds, Milliseconds, Number, Percentage, Seconds,
+};
 use crate::observe::metric::Value::{self, Absent, Count, Decimal, Signed, Word};
 use crate::observe::snapshot::Snapshot;
 use crate::system::clock::now;
@@ -246,6 +248,12 @@ pub const PERSISTENCE: &[Metric] = &[
         Milliseconds,
         "The time that an fsync of the AOF takes while the disk is slow, and 0 otherwise.",
         |s| Count(s.server.durability.aof.syncs.slow_ms().map_or(0, i64::unsigned_abs)),
+    ),
+    Metric::gauge(
+        "aof_last_fsync_usec",
+        Microseconds,
+        "The time that the last fsync of the AOF took.",
+        |s| Count(s.server.durability.aof.syncs.last_micros()),
     ),
     Metric::text(
         "aof_diverged_copy",

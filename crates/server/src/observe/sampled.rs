@@ -71,7 +71,7 @@ pub fn busiest_worker(node: &Node) -> (f64, f64) {
     let read = || {
         let threads = node.workers.iter().filter_map(|worker| worker.thread.get());
         threads
-            .map(|thread| times(&format!("/proc/self/task/{thread}/stat")))
+            .map(|thread| times(&crate::system::threads::stat(*thread)))
             .fold((0.0, 0.0), |most: (f64, f64), one| (most.0.max(one.0), most.1.max(one.1)))
     };
     // These are counters, so two readers must not store their samples in the wrong order.
@@ -80,14 +80,11 @@ pub fn busiest_worker(node: &Node) -> (f64, f64) {
     BUSIEST.get(|_| true, read)
 }
 
-fn times(path: &str) -> (f64, f64) {
+fn times(stat: &str) -> (f64, f64) {
     /// The unit of /proc on every Linux that we know.
     const TICKS_PER_SECOND: f64 = 100.0;
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    // The name of the program, in brackets, may contain anything; what follows is numbers.
-    let rest = text.rsplit_once(')').map_or("", |(_, rest)| rest);
     let seconds = |at: usize| {
-        let ticks = rest.split_whitespace().nth(at).and_then(|word| word.parse::<f64>().ok());
+        let ticks = stat.split_whitespace().nth(at).and_then(|word| word.parse::<f64>().ok());
         ticks.unwrap_or(0.0) / TICKS_PER_SECOND
     };
     (seconds(12), seconds(11))

@@ -421,6 +421,7 @@ impl<'s, 'a> Call<'s, 'a> {
                 position,
                 failover,
                 in_cluster: server.engine().settings.in_cluster,
+                node: server.routing_table().myself().map(|node| node.id),
                 is_never_promoted: server.forbids_promotion(),
                 member: credentials.map(|own| (own.to_string(), own.is_fresh)),
             },

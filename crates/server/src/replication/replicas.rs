@@ -106,6 +106,26 @@ impl Replica {
             && self.is_past_sync.load(Ordering::Relaxed)
     }
 
+    /// Whether a new link is of the same server. Two servers behind one NAT can show the same address and port, so without node IDs
+    /// this link must also have missed its acknowledgements.
+    fn is_superseded_by(&self, new: &Replica) -> bool {
+        const SILENT_MS: i64 = 2000;
+        let name = |replica: &Replica| {
+            let state = replica.replica_state.lock();
+            (state.node, replica.host(&state), state.port, state.stage)
+        };
+        let ((node, host, port, stage), (new_node, new_host, new_port, _)) =
+            (name(self), name(new));
+        match node.zip(new_node) {
+            Some((old, new)) => old == new,
+            None => {
+                (host, port, stage) == (new_host, new_port, Stage::Online)
+                    && port != 0
+                    && uptime_ms().since(self.heard()) > SILENT_MS
+            }
+        }
+    }
+
     /// The address under which others reach it, as far as it told.
     pub fn host(&self, replica_state: &ReplicaState) -> String {
         replica_state.address.clone().unwrap_or_else(|| {
@@ -129,8 +149,9 @@ pub struct Replicas {
 }
 
 impl Replicas {
-    /// One more.
+    /// One more. A link that the same server has left behind after a silent break is ended.
     pub fn add(&self, replica: Arc<Replica>) {
+        self.all().iter().filter(|old| old.is_superseded_by(&replica)).for_each(|old| old.close());
         let mut list = self.list.write();
         list.push(replica);
         self.count.store(list.len(), Ordering::Release);
@@ -207,6 +228,11 @@ impl Replicas {
         let list = self.list.read();
         let outlets = list.iter().map(|replica| &replica.outlet).filter(|outlet| outlet.keeps_up());
         outlets.map(Outlet::sent).max().unwrap_or(Offset(0))
+    }
+
+    /// When something last came from any of them.
+    pub fn last_heard(&self) -> Option<Millis> {
+        self.list.read().iter().filter(|it| !it.is_gone()).map(|it| it.heard()).max()
     }
 
     /// Ends all links: they are to ask anew.

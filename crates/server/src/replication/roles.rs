@@ -40,6 +40,8 @@ pub fn follow(
         state.has_linked = false;
         state.asks_failover = asks_failover;
         state.synced = state.synced && recorded;
+        // A script was cut off on this primary.
+        state.differs |= server.engine().restrictions.has(Restriction::Inconsistent);
         if let Some(peer) = state.peer.take() {
             peer.connection.stream.shutdown();
         }

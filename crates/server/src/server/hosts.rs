@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_cluster::SlotSet;
-use larder_cluster::membership::{CommandError, PrimaryStatus, SyncRefusal};
+use larder_cluster::membership::{CommandError, Persistence, PrimaryStatus, SyncRefusal};
 use larder_cluster::replication::{Ancestry, Offset, Position, ReplicationId, Source};
 use larder_cluster::roster::Credentials;
 use larder_cluster::routing::RoutingTable;
 use larder_commands::Args;
 use larder_engine::journal::Mode;
 use larder_engine::reporting::Ready;
-use larder_settings::{Machine, NodeName, Peer, Standing, Summary, View};
+use larder_settings::{Kind, Machine, NodeName, Peer, Standing, Summary, View};
 
 use super::Server;
 use super::held_settings::Input;
@@ -221,6 +221,18 @@ impl ClusterHost for Server {
 
     fn has_compared_settings(&self) -> bool {
         matches!(self.held_settings().access().standing, Standing::Unused | Standing::Current)
+    }
+
+    fn stored_persistence(&self) -> Persistence {
+        let state = self.held_settings().state();
+        let value = |name: &str| state.stored.map.value(&Kind::OPTION.key(name.as_bytes()));
+        if value("appendonly").is_some_and(|it| it.eq_ignore_ascii_case(b"yes")) {
+            Persistence::Aof
+        } else if value("save").is_some_and(|points| !points.trim_ascii().is_empty()) {
+            Persistence::Snapshots
+        } else {
+            Persistence::None
+        }
     }
 
     fn member_with_other_settings(&self) -> Option<NodeName> {

@@ -1,5 +1,7 @@
 //! The server's log: lines as Redis writes them (process, role, local time, level, text), to the standard output or
 //! to a file. It must never be given a secret. It escapes control characters, since a text may quote a client or a peer.
+//!
+//! In a server, only the log's own thread writes.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -9,7 +11,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
-use super::clock;
+use super::log_queue::LogQueue;
+use super::{clock, threads};
 use crate::config::{LogFormat, LogLevel, LogTime};
 
 /// How important a line is.
@@ -42,7 +45,9 @@ impl From<LogLevel> for Level {
 static LEAST: AtomicU8 = AtomicU8::new(Level::Notice as u8);
 static FOLLOWS: AtomicBool = AtomicBool::new(false);
 static FORM: Mutex<(LogFormat, LogTime)> = Mutex::new((LogFormat::Legacy, LogTime::Legacy));
-/// The file is opened for each line, so that a file moved away by a log rotation is let go.
+static QUEUE: LogQueue = LogQueue::new();
+static HAS_WRITER: AtomicBool = AtomicBool::new(false);
+/// The file is opened for each write, so that a file moved away by a log rotation is let go.
 static FILE: OnceLock<String> = OnceLock::new();
 
 /// Lines go to this file from now on; to be called once.
@@ -85,16 +90,59 @@ pub fn line(level: Level, text: &str) {
     if (level as u8) < LEAST.load(Ordering::Relaxed) {
         return;
     }
+    let line = format_line(level, text);
+    if HAS_WRITER.load(Ordering::Acquire) { QUEUE.push(&line) } else { write(&line) }
+}
+
+/// From now on a line only enters a queue. Call [`flush`] before the process ends.
+///
+/// # Errors
+/// The system has no thread.
+pub fn start_writer() -> io::Result<()> {
+    threads::spawn("log", || {
+        loop {
+            QUEUE.write_next(|lines, dropped| {
+                write(lines);
+                if dropped > 0 {
+                    let text =
+                        format!("The log was too slow, so {dropped} lines are missing here.");
+                    write(&format_line(Level::Warning, &text));
+                }
+            });
+        }
+    })?;
+    HAS_WRITER.store(true, Ordering::Release);
+    Ok(())
+}
+
+/// Waits until the queued lines are written. A log that nobody reads must not keep the process from ending.
+pub fn flush() {
+    QUEUE.flush(Duration::from_secs(3));
+}
+
+/// How many lines have found the queue full.
+pub fn dropped_lines() -> u64 {
+    QUEUE.dropped()
+}
+
+fn format_line(level: Level, text: &str) -> String {
     let (format, time) = *FORM.lock();
-    let since = crate::system::clock::time_of_day().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = clock::time_of_day().duration_since(UNIX_EPOCH).unwrap_or_default();
     let offset_s = clock::local_offset_s(i64::try_from(since.as_secs()).unwrap_or(0));
     let line = render(format, level, &timestamp(time, since, offset_s), &escaped(text));
+    match FILE.get().is_none() && *IS_JOURNAL {
+        true => format!("<{}>{line}", priority(level)),
+        false => line,
+    }
+}
+
+fn write(lines: &str) {
     let _ = match FILE.get() {
-        Some(path) => append(path).and_then(|mut file| file.write_all(line.as_bytes())),
-        None if *IS_JOURNAL => {
-            io::stdout().lock().write_all(format!("<{}>{line}", priority(level)).as_bytes())
+        Some(path) => append(path).and_then(|mut file| file.write_all(lines.as_bytes())),
+        // Several servers may share a pipe, which keeps only short writes whole.
+        None => {
+            lines.split_inclusive('\n').try_for_each(|it| io::stdout().write_all(it.as_bytes()))
         }
-        None => io::stdout().lock().write_all(line.as_bytes()),
     };
 }
 

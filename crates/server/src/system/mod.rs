@@ -10,6 +10,7 @@ pub mod descriptors;
 pub mod dialing;
 pub mod io_uring;
 pub mod log;
+mod log_queue;
 pub mod memory_limit;
 pub mod oom_score;
 pub mod resident;

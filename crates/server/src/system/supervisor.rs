@@ -6,6 +6,7 @@ use std::ffi::OsStr;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
 use std::{env, io};
 
 use super::log::warning;
@@ -48,6 +49,17 @@ impl Supervisor {
     /// Sets the line that `systemctl status` shows.
     pub fn show(self, status: &dyn std::fmt::Display) {
         self.tell(&format!("STATUS={status}\n"));
+    }
+
+    /// How often to call [`Supervisor::feed_watchdog`], if the service has `WatchdogSec`.
+    pub fn watchdog_period(self) -> Option<Duration> {
+        let limit = env::var("WATCHDOG_USEC").ok()?.parse().ok()?;
+        (self == Supervisor::Systemd).then(|| Duration::from_micros(limit) / 4)
+    }
+
+    /// Tells that a restart is not needed.
+    pub fn feed_watchdog(self) {
+        self.tell("WATCHDOG=1\n");
     }
 
     /// Tells that the end has begun.

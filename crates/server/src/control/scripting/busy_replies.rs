@@ -339,6 +339,7 @@ impl Responder<'_> {
                 return Ok(());
             }
             if !is_served(&client.session, entry, args) {
+                server.node.scripts.slow.note_refusal();
                 return Err(self.busy.clone());
             }
             self.run(&mut Call::new(&mut runner, &mut client.session, token, None), entry, args)

@@ -10,6 +10,7 @@ use larder_commands::cost::LONG_NANOS;
 use larder_commands::rules::Special;
 use larder_commands::{Args, CommandError, Flags, Run};
 use larder_engine::request::{self, may_write};
+use larder_engine::restrictions::Restriction;
 use larder_forward::topology::{is_one_shard, may_stay_home, needs_several_nodes};
 use larder_heap::Provisional;
 use larder_protocol::Reply;
@@ -32,8 +33,10 @@ use crate::durability::record::{Copies, Transaction};
 use crate::node::functions;
 use crate::node::slow_scripts::{BUSY_WITH_SCRIPT, SlowScript};
 use crate::request::Request;
+use crate::server::Server;
 use crate::system::clock::{Instant, Ticks};
 use crate::system::cpu_stopwatch;
+use crate::system::log::warning;
 use crate::telemetry::monitor;
 
 /// After so much CPU time a script on an event loop leaves its worker to a stand-in, whose start costs about a tenth of that.
@@ -180,10 +183,16 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
 
     /// The script is over. The caller ends what it has locked.
     pub(super) fn end(self) {
+        let is_abandoned = self.is_abandoned();
         let call = self.call;
         let server = call.runner.server;
+        if is_abandoned {
+            // Its writes stay in memory alone, until the full sync that this asks for.
+            server.node.engine.restrictions.set(Restriction::Inconsistent, true);
+            warning("A script was ended by the failover. Its writes are discarded by a full sync.");
+        }
         // The client that ended the server in the middle of a script wants nothing of it.
-        let is_cut_off = self.busy_replies.is_some() && server.node.is_stopping();
+        let is_cut_off = is_abandoned || self.busy_replies.is_some() && server.node.is_stopping();
         if self.is_long_explorer {
             server.node.scripts.is_explorer_long.store(false, Ordering::Release);
         }
@@ -205,6 +214,11 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         {
             transaction.end();
         }
+    }
+
+    /// Whether this long script has written on a primary that another node has replaced meanwhile.
+    fn is_abandoned(&self) -> bool {
+        self.has_written && self.limit.is_some() && self.call.runner.server.cluster.is_demoted()
     }
 
     /// Finds a command that scripts may run, with the keys that it names.
@@ -362,6 +376,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
                 began: Instant::now().checked_sub(took).unwrap_or_else(Instant::now),
                 has_written: false.into(),
                 is_killed: false.into(),
+                refusals: None.into(),
             })
         }))
     }
@@ -377,6 +392,13 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             BusyReplies::new()
         });
         busy_replies.serve(self.call, &script);
+        if !self.has_written && keeps_others_waiting(server, &script) {
+            server.node.scripts.slow.acquit_writers();
+            warning(
+                "A script that has not written is ended, because other clients keep getting BUSY.",
+            );
+            return Some(Interruption::Busy);
+        }
         let is_killed = script.is_killed.load(Ordering::Acquire);
         (is_killed || server.node.is_stopping()).then_some(Interruption::Killed)
     }
@@ -411,6 +433,9 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         if took >= limit.saturating_mul(patience) {
             return Some(Interruption::TimeLimit);
         }
+        if self.is_abandoned() {
+            return Some(Interruption::Demotion);
+        }
         let role_change = *self.call.runner.server.node.scheduler.role_change.lock();
         if !self.has_written && role_change.is_some_and(|it| it.elapsed() >= ROLE_CHANGE_WAIT_MAX) {
             return Some(Interruption::Failover);
@@ -424,6 +449,17 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             super::busy_replies::answer_pings(self.call);
         }
         None
+    }
+}
+
+/// Whether a cluster with keepers ends a script for the sake of its other clients.
+fn keeps_others_waiting(server: &Server, script: &SlowScript) -> bool {
+    let refusing_ms = script.refusing_ms().unsigned_abs();
+    refusing_ms > 0 && {
+        let config = server.node.config();
+        refusing_ms >= config.cluster_node_timeout
+            && config.cluster_end_busy_scripts
+            && server.cluster.has_keepers()
     }
 }
 

@@ -1,5 +1,5 @@
 //! Keeps the AOF of a former primary before a full sync replaces it, because it may hold writes that a failover has lost. The first
-//! and the newest copy stay until the operator deletes them.
+//! and the newest copy stay until the operator deletes them. A node without an AOF keeps the snapshot that it has started from.
 
 use std::path::Path;
 use std::{fs, io};
@@ -18,7 +18,10 @@ pub fn oldest_folder(config: &Config, exist: [bool; 2]) -> Option<String> {
 /// Makes the copy if there is room, and logs the outcome.
 pub fn set_aside(server: &dyn DurabilityHost) {
     let (config, status) = (server.node().config(), server.durability().aof.status());
-    if !status.on || status.begins {
+    if !status.on {
+        return super::keep_loaded_snapshot(server);
+    }
+    if status.begins {
         return;
     }
     let [first, newest] = folder(&config).diverged_names();
