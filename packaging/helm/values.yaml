@@ -68,7 +68,8 @@ nodes:
   tolerations: []
 
 persistence:
-  # false: no volumes, AOF or snapshots, for trials. It cannot change later.
+  # false: a cache in memory only, without volumes. It serves again by itself after any outage, but is empty once all pods of a
+  # shard have stopped. It implies `acceptLoss`, and cannot change later.
   enabled: true
 # Installs even if the volume or the memory limit is too small for a full cache.
 skipSizeCheck: false

@@ -61,7 +61,13 @@ enum Action {
     /// Let a few nodes decide failovers, so that one or two shards can fail over too
     Keepers(Switch),
     /// Acknowledge a write only when every in-sync replica has it
-    NoLoss(Switch),
+    NoLoss {
+        #[command(flatten)]
+        switch: Switch,
+        /// Do not set `appendfsync always`; a shard then needs an operator after a crash of all its nodes
+        #[arg(long)]
+        keep_appendfsync: bool,
+    },
     /// Show the databases, or choose which of them stay whole on one shard
     #[command(subcommand)]
     Database(databases::Action),
@@ -277,9 +283,13 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         Action::Keepers(Switch { target, state }) => access.and_then(|access| {
             target.conduct.run(access, &target.address, |it| operation::keepers(it, state == "on"))
         }),
-        Action::NoLoss(Switch { target, state }) => access.and_then(|access| {
-            target.conduct.run(access, &target.address, |it| operation::no_loss(it, state == "on"))
-        }),
+        Action::NoLoss { switch: Switch { target, state }, keep_appendfsync } => {
+            access.and_then(|access| {
+                target.conduct.run(access, &target.address, |it| {
+                    operation::no_loss(it, state == "on", *keep_appendfsync)
+                })
+            })
+        }
         Action::Database(action) => access.and_then(|access| action.run(access)),
         Action::User(user) => access.and_then(|access| user.run(access)),
         Action::Config(config) => access.and_then(|access| config.run(access)),

@@ -54,6 +54,9 @@ pub struct State {
     /// The operator has said that no backups are scheduled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_no_backups: bool,
+    /// The nodes write no data to their disks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_no_persistence: bool,
     /// The SHA-256 of each file as `init` last generated it. A file that differs was edited.
     pub generated: BTreeMap<String, String>,
 }

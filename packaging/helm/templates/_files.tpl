@@ -95,7 +95,7 @@ statefulSet: {{ include "larder.name" $ | quote }}
 shards: {{ .Values.shards }}
 replicas: {{ .Values.replicas }}
 noLoss: {{ .Values.noLoss }}
-acceptLoss: {{ .Values.acceptLoss }}
+acceptLoss: {{ or .Values.acceptLoss (not (include "larder.hasVolume" .)) }}
 {{- if kindIs "slice" .Values.unshardedDatabases }}
 unshardedDatabases: {{ toJson .Values.unshardedDatabases }}
 {{- end }}

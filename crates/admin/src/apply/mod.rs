@@ -30,6 +30,7 @@ use crate::survey::NodeState;
 
 /// A repair, the shape, a mode, a restore and the users may each take a pass, and a failover one more.
 const PASSES_MAX: usize = 10;
+const APPENDFSYNC: &str = "appendfsync";
 
 /// Where a run begins.
 pub struct Start {
@@ -241,6 +242,10 @@ impl Applier {
         if let Some(options) = &declaration.options {
             changes.extend(declared::option_changes(session, options)?);
         }
+        if declaration.no_loss.unwrap_or(session.layout().is_no_loss) {
+            // The mode has stored this option, so the declaration need not name it.
+            changes.retain(|it| !matches!(it, Change::UnsetOption { name } if name == APPENDFSYNC));
+        }
         if let Some(users) = &declaration.users {
             // This also finds a wrong rule before a restore begins.
             let of_users = declared::user_changes(session, users, &mut self.forms)?;
@@ -252,6 +257,10 @@ impl Applier {
             others: &start.others,
             shape: declaration.shape,
             no_loss: declaration.no_loss,
+            keeps_fsync: declaration
+                .options
+                .as_ref()
+                .is_some_and(|it| it.contains_key(APPENDFSYNC)),
             unsharded: declaration.unsharded,
             allows_risk: declaration.allows_risk,
             data_bytes_max: start.rollout.as_ref().and_then(|it| it.data_bytes_max),

@@ -7,7 +7,7 @@ use larder_cluster::roster::KEEPERS_MIN;
 
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
-use super::settings::joining;
+use super::settings::{Change, joining, plan_changes};
 use super::{conditions, steps};
 use crate::plan::{Draft, FailoverMode};
 use crate::survey::Survey;
@@ -25,16 +25,17 @@ pub fn keepers(session: &mut Session, on: bool) -> Result<Outcome, Failure> {
         let advice = format!("Run `larder cluster no-loss {} off` first.", session.seed());
         return Err(Failure::new("No-loss mode needs the keepers.").advise(advice));
     }
-    switch(session, on, on && session.layout().is_no_loss)
+    switch(session, on, on && session.layout().is_no_loss, false)
 }
 
-/// Switches no-loss mode on or off. Switching on includes the keepers; switching off leaves them.
+/// Switches no-loss mode on or off. Switching on includes the keepers; switching off leaves them. `keeps_fsync` declines the
+/// `appendfsync always` that comes with the mode.
 ///
 /// # Errors
 /// The cluster is unfit for the mode, or a node refuses.
-pub fn no_loss(session: &mut Session, on: bool) -> Result<Outcome, Failure> {
+pub fn no_loss(session: &mut Session, on: bool, keeps_fsync: bool) -> Result<Outcome, Failure> {
     begin(session)?;
-    switch(session, on || session.layout().has_keepers(), on)
+    switch(session, on || session.layout().has_keepers(), on, keeps_fsync)
 }
 
 fn begin(session: &mut Session) -> Result<(), Failure> {
@@ -43,7 +44,12 @@ fn begin(session: &mut Session) -> Result<(), Failure> {
     steps::settle(session)
 }
 
-fn switch(session: &mut Session, keepers: bool, no_loss: bool) -> Result<Outcome, Failure> {
+fn switch(
+    session: &mut Session,
+    keepers: bool,
+    no_loss: bool,
+    keeps_fsync: bool,
+) -> Result<Outcome, Failure> {
     let before = session.layout().clone();
     if keepers && !before.has_keepers() || no_loss && !before.is_no_loss {
         require_fit(session, no_loss)?;
@@ -51,6 +57,9 @@ fn switch(session: &mut Session, keepers: bool, no_loss: bool) -> Result<Outcome
     let mut draft = Draft::new(before.clone());
     assume(&mut draft.layout, keepers, no_loss);
     let mut plan = steps::plan_of(&before, &draft);
+    if no_loss && !keeps_fsync {
+        sync_every_write(session, &mut plan)?;
+    }
     extend(&mut plan, &before, keepers, no_loss);
     let outcome = session.execute(&plan)?;
     if no_loss && !session.options.dry_run {
@@ -85,6 +94,40 @@ pub(super) fn extend(plan: &mut Plan<'_>, before: &Layout, keepers: bool, no_los
         };
         plan.tasks.push(task(text, "NO-LOSS", "no_loss_in_sync", no_loss));
     }
+}
+
+/// Adds the step that lets a cluster which enters no-loss mode recover by itself from a crash of all its nodes.
+pub(super) fn sync_every_write(session: &mut Session, plan: &mut Plan<'_>) -> Result<(), Failure> {
+    let ids: Vec<NodeId> = session.survey().answering().iter().map(|node| node.id).collect();
+    let (mut is_needed, mut micros) = (false, 0);
+    for id in ids.into_iter().filter(|_| !session.layout().is_no_loss).collect::<Vec<_>>() {
+        let Some(info) = session.survey().info(id).filter(|it| it.text("aof_enabled") == "1")
+        else {
+            continue;
+        };
+        micros = micros.max(info.number("aof_last_fsync_usec").unwrap_or(0));
+        is_needed |= session.option(id, "appendfsync")?.as_deref() != Some("always");
+    }
+    if !is_needed {
+        return Ok(());
+    }
+    let measured = match micros {
+        0 => String::new(),
+        _ => format!(", which last took {:.1} ms on the slowest node", micros as f64 / 1000.0),
+    };
+    plan.warnings.push(format!(
+        "Each write then also waits for an fsync{measured}. Concurrent writes share one. To decline that, use `larder cluster no-loss on \
+         --keep-appendfsync`, or name appendfsync in the cluster file's options."
+    ));
+    let text =
+        "Set appendfsync always, so that the cluster recovers by itself from a crash of all nodes";
+    plan.tasks.push(Task::new(text, |session| {
+        // A new cluster can store settings only once it serves.
+        session.wait_until(conditions::serving)?;
+        let change = Change::SetOption { name: "appendfsync".into(), value: "always".into() };
+        plan_changes(session, &[change])?.tasks.iter().try_for_each(|task| task.run(session))
+    }));
+    Ok(())
 }
 
 /// Sends a switch, and waits for all nodes to follow. A node has the INFO `field` while the switch is on.

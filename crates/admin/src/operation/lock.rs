@@ -51,8 +51,10 @@ pub(super) fn acquire(
         for found in pool.each(nodes, |node| rivals_on(node, name)) {
             match found {
                 Ok(found) => rivals.extend(found),
-                Err(error) if error.reply().is_some() => return Err(error.into()),
-                // The survey reports a node that has just gone.
+                Err(error) if error.reply().is_some() && !error.has_code("BUSY") => {
+                    return Err(error.into());
+                }
+                // The survey reports a node that has just gone. One that a script holds up can only be replaced.
                 Err(_) => {}
             }
         }

@@ -1,4 +1,7 @@
-//! Rebuilds the shards whose nodes have all returned without their files. It must never take a node for lost because it is silent.
+//! Rebuilds the shards whose nodes have all returned without their files, and rescues a cache whose keepers have. It must never
+//! take a node for lost because it is silent.
+
+use std::time::Duration;
 
 use larder_cluster::NodeId;
 use larder_cluster::layout::Node;
@@ -6,7 +9,7 @@ use larder_cluster::layout::Node;
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
 use super::settings::joining;
-use super::{conditions, keepers, steps};
+use super::{conditions, keepers, repair, steps};
 use crate::info::Info;
 use crate::plan::Step;
 use crate::survey::Survey;
@@ -43,6 +46,59 @@ fn is_replaced(survey: &Survey, old: &Node, declared: &[NodeId]) -> bool {
         // The members drop the address of a node when another one answers there.
         None => !old.address.is_known() || new.address == old.address,
     })
+}
+
+/// Whether a cluster without an AOF has lost its majority for good, because most keepers have returned under new IDs.
+pub(super) fn have_keepers_lost_folders(survey: &Survey, declared: &[NodeId]) -> bool {
+    let keepers = || survey.layout.nodes.iter().filter(|node| node.is_keeper);
+    let has_aof =
+        |node: &Node| survey.info(node.id).is_some_and(|it| it.text("aof_enabled") == "1");
+    2 * keepers().filter(|node| is_replaced(survey, node, declared)).count() > keepers().count()
+        && !survey.layout.is_no_loss
+        && !survey.layout.nodes.iter().any(has_aof)
+}
+
+/// Overrides such keepers. No node can prove that a former process has ended, so this first waits until any lease that those processes
+/// may hold or have granted is over, and until they would have been heard.
+pub(super) fn rescue(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failure> {
+    /// The longest grant is one node timeout.
+    const SILENT_TIMEOUTS: u32 = 3;
+    if !accepts_loss {
+        return Err(Failure::new("Most keepers have returned without their files.").advise(
+            "To go on with the data that the other nodes have, add --accept-loss, or acceptLoss in the file.",
+        ));
+    }
+    let mut timeout_ms = 0;
+    for id in session.survey().answering().iter().map(|node| node.id).collect::<Vec<_>>() {
+        let own = session.option(id, "cluster-node-timeout")?.and_then(|it| it.parse().ok());
+        timeout_ms = timeout_ms.max(own.unwrap_or(0));
+    }
+    let (before, silence) =
+        (last_answers(session.survey()), Duration::from_millis(timeout_ms) * SILENT_TIMEOUTS);
+    if !session.options.dry_run {
+        session.operator.note(&format!(
+            "Most keepers have returned without their files. Waiting {} s to be sure that their former processes are gone.",
+            silence.as_secs()
+        ));
+        std::thread::sleep(silence);
+        session.refresh()?;
+        if last_answers(session.survey()) != before {
+            return Err(Failure::passing("A keeper that seemed to be gone has been heard again."));
+        }
+    }
+    repair::fix(session, true)
+}
+
+/// When each node that answers has last had an answer from each keeper that does not.
+fn last_answers(survey: &Survey) -> Vec<(NodeId, NodeId, i64)> {
+    let silent =
+        survey.layout.nodes.iter().filter(|it| it.is_keeper && survey.info(it.id).is_none());
+    let answers = silent.flat_map(|keeper| {
+        let views =
+            survey.states.iter().filter_map(|(id, state)| Some((*id, state.line(keeper.id)?)));
+        views.map(|(id, line)| (keeper.id, id, line.pong_received))
+    });
+    answers.filter(|(.., moment)| *moment > 0).collect()
 }
 
 /// Lets an empty node take over each lost shard. `new` are the declared nodes that are no members yet.

@@ -89,6 +89,9 @@ pub fn create(
         Ok(task) => drop(plan.tasks.splice(0..0, task)),
         Err(failure) => plan.warnings.push(joining::without_secret(&failure)),
     }
+    if no_loss {
+        keepers::sync_every_write(session, &mut plan)?;
+    }
     if has_keepers {
         keepers::extend(&mut plan, session.layout(), true, no_loss);
     }

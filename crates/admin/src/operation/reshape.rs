@@ -32,6 +32,8 @@ pub struct Wish<'a> {
     pub shape: Shape,
     /// `None` leaves the mode as it is.
     pub no_loss: Option<bool>,
+    /// The options name `appendfsync`, so no-loss mode leaves it alone.
+    pub keeps_fsync: bool,
     /// `None` leaves the list as it is.
     pub unsharded: Option<DatabaseSet>,
     pub allows_risk: bool,
@@ -80,6 +82,9 @@ pub fn reshape(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failur
     if !new.is_empty() {
         wish.nodes.iter().zip(&ids).for_each(|(address, id)| session.invite(*id, address));
         session.refresh()?;
+    }
+    if !is_new && lost_shards::have_keepers_lost_folders(session.survey(), &ids) {
+        return lost_shards::rescue(session, session.options.consents.loss);
     }
     if !is_new && !lost_shards::find(session.survey(), &ids).is_empty() {
         return lost_shards::rebuild(session, &ids, &new, session.options.consents.loss);
@@ -310,7 +315,8 @@ fn plan_all(
     let settings = declared::plan(session, wish.changes, draft)?;
 
     let mut plan = steps::plan_of(&before, draft);
-    plan.warnings.extend(joining.warnings.into_iter().chain(settings.warnings));
+    plan.warnings
+        .extend(joining.warnings.into_iter().chain(settings.warnings).chain(switches_on.warnings));
     plan.warnings.extend(first_split::check(session, draft, wish.changes)?);
     // No consent helps against this refusal, so it comes first.
     check_smaller_replicas(session, draft)?;
@@ -343,7 +349,7 @@ fn plan_all(
         let old = before.nodes.iter().filter(|node| leaving.contains(&node.id));
         membership::plan_resets(session, &mut plan, old.cloned().collect());
     }
-    plan.tasks.extend(switches_on.into_iter().chain(late).chain(settings.after_moves));
+    plan.tasks.extend(switches_on.tasks.into_iter().chain(late).chain(settings.after_moves));
     Ok(plan)
 }
 
@@ -379,7 +385,7 @@ fn found_databases(
 fn plan_modes(
     session: &mut Session,
     wish: &Wish<'_>,
-) -> Result<(Vec<Task<'static>>, Vec<Task<'static>>), Failure> {
+) -> Result<(Vec<Task<'static>>, Plan<'static>), Failure> {
     let (mut layout, mut off, mut on) =
         (session.layout().clone(), Plan::default(), Plan::default());
     let (has_keepers, no_loss) = modes(&layout, wish);
@@ -397,12 +403,15 @@ fn plan_modes(
         keepers::extend(&mut off, &layout, false, false);
     } else if conditions::all_answer(session.survey()).is_none() {
         // Otherwise the next pass switches, when the silent nodes have been removed.
+        if no_loss && !wish.keeps_fsync {
+            keepers::sync_every_write(session, &mut on)?;
+        }
         keepers::extend(&mut on, &layout, true, no_loss);
     }
     if !on.tasks.is_empty() {
         keepers::require_fit(session, no_loss)?;
     }
-    Ok((off.tasks, on.tasks))
+    Ok((off.tasks, on))
 }
 
 /// Only a new size is refused. Replacing a dead node helps even where the zones are too few.

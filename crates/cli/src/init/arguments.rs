@@ -40,6 +40,9 @@ pub struct Arguments {
     /// Let each node listen only on its own IP address, so that several can share a machine
     #[arg(long)]
     bind_own_address: bool,
+    /// Keep the data in memory only, for a cache that can be refilled; it serves again by itself after any outage
+    #[arg(long)]
+    no_persistence: bool,
     /// Whether backups run on a schedule, so that an alert reports their absence [default: yes]
     #[arg(long, value_name = "yes|no", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
     backups: Option<bool>,
@@ -83,12 +86,15 @@ impl Arguments {
         let mut state = old.cloned().unwrap_or_else(|| State {
             plain_clients: self.plain_clients,
             bind_own_address: self.bind_own_address,
+            has_no_persistence: self.no_persistence,
+            has_no_backups: self.no_persistence,
             issuing_ca: self.certificates.is_none().then_some(1),
             ..State::default()
         });
         for (flag, is_given, was_given) in [
             ("--plain-clients", self.plain_clients, state.plain_clients),
             ("--bind-own-address", self.bind_own_address, state.bind_own_address),
+            ("--no-persistence", self.no_persistence, state.has_no_persistence),
             ("--certificates", self.certificates.is_some(), state.issuing_ca.is_none()),
         ] {
             if is_given && !was_given {

@@ -133,6 +133,9 @@ pub fn addresses(changes: &mut Changes) -> Result<(), String> {
     {
         fields.insert("unshardedDatabases".to_owned(), list.into());
     }
+    if let Some(fields) = declaration.as_object_mut().filter(|_| state.has_no_persistence) {
+        fields.insert("acceptLoss".to_owned(), true.into());
+    }
     changes.generate(DECLARATION_FILE, format!("{declaration:#}\n"), PUBLIC)?;
     let earlier = changes.profile.read("application/haproxy.cfg")?;
     changes.notes.extend(haproxy::notes(&state, earlier.as_deref()));
@@ -182,6 +185,7 @@ fn node_config(state: &State, Machine { host, zone, is_witness }: &Machine) -> S
             ("bind", _) if state.bind_own_address => {
                 format!("bind {host}\nbind-source-addr {host}")
             }
+            ("appendonly", _) if state.has_no_persistence => "appendonly no".to_owned(),
             ("port", port) => format!("port 0\ntls-port {port}"),
             ("forward-port" | "reader-port" | "sentinel-port", _) if !state.plain_clients => {
                 line.replace("-port", "-tls-port")

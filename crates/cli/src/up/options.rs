@@ -59,6 +59,9 @@ impl Options {
         refuse_conflicts(wanted, &config)?;
         renames::check(&larder_server::control::table::registry(&[]), &config.renamed_commands)?;
 
+        if wanted.no_loss {
+            defaults.push(("appendfsync", "always".into()));
+        }
         let (plain, tls) = client_ports(wanted, &config);
         let makes_certificates = wanted.tls && config.tls_cert_file.is_empty();
         if wanted.tls || (plain == 0 && tls != 0) {

@@ -118,6 +118,7 @@ mod tls_links;
 mod tls_names;
 mod tls_openssl;
 mod top;
+mod unresponsive;
 mod up;
 mod upkeep;
 mod user_limits;

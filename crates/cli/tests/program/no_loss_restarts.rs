@@ -40,7 +40,7 @@ fn with_witness(lines: &str) -> (Trial, Vec<u16>) {
     cluster.expect("create @0 @1 --replicas 1 --yes", 0, &[]);
     assert_eq!(cluster[2].ask(format!("CLUSTER MEET 127.0.0.1 {}", cluster[0].port)), "OK");
     until("the witness is known", || cluster[0].ask("CLUSTER NODES").contains(cluster[2].id()));
-    cluster.expect("no-loss @0 on --yes", 0, &[]);
+    cluster.expect("no-loss @0 on --keep-appendfsync --yes", 0, &[]);
     let trial = Trial { cluster, down: Vec::new() };
     until("both are members", || (0..2).all(|node| trial.has(node, "no_loss_in_sync:1")));
     (trial, ports)

@@ -18,7 +18,8 @@ const GUARDS: [(&str, &[&str], Harm, &str); 8] = [
         "appendonly",
         &["no", "yes"],
         Harm::Loss,
-        "The nodes stop writing their AOF, so a restart loses all writes since the last snapshot, or all data if `save` is empty.",
+        "The nodes stop writing their AOF, so a restart loses all writes since the last snapshot, or all data if `save` is empty. \
+         The present AOF stays on each node's disk with its data, until you run `larder discard-aof appendonlydir` in that node's data folder.",
     ),
     (
         "appendfsync",
