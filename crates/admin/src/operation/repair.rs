@@ -185,10 +185,10 @@ fn fix_slots(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failu
     if !unmet.is_empty() {
         draft.push(Step::Join(unmet));
     }
+    let is_replaced = |node: &Node| !node.address.is_known() && node.slots.is_empty();
     let is_gone = |node: &&Node| {
-        let is_replaced = !node.address.is_known() && node.slots.is_empty();
         lost.contains(&node.primary().unwrap_or(node.id))
-            || (is_replaced && survey.layout.replicas_of(node.id).next().is_none())
+            || (is_replaced(node) && survey.layout.replicas_of(node.id).all(is_replaced))
     };
     let gone: Vec<NodeId> =
         survey.layout.nodes.iter().filter(is_gone).map(|node| node.id).collect();
@@ -253,7 +253,11 @@ fn replace_replicas<'s>(survey: &Survey, draft: &mut Draft, gone: impl Iterator<
             && survey.info(node.id).is_some_and(|info| info.keys() == 0)
     };
     let mut returned: Vec<&Node> = survey.layout.nodes.iter().filter(is_empty).collect();
-    for (old, primary) in gone.filter_map(|old| Some((old, old.primary()?))) {
+    for (old, former) in gone.filter_map(|old| Some((old, old.primary()?))) {
+        // A dead replica never learns that its primary has been replaced too.
+        let owners = draft.layout.owners();
+        let need = |it: &&Node| (it.id != former, draft.layout.replicas_of(it.id).count());
+        let Some(primary) = owners.min_by_key(need).map(|it| it.id) else { return };
         let at = returned.iter().position(|new| new.zone == old.zone).unwrap_or(0);
         if at < returned.len() {
             draft.push(Step::Replicate { node: returned.remove(at).id, primary });

@@ -38,13 +38,17 @@ pub fn run(arguments: &Arguments, access: Result<Access, String>, login: &Login)
         pool.expected_region = region;
         let mut survey = pool.survey(&arguments.address).map_err(|error| {
             let is_loading = error.has_code("LOADING");
-            let is_refused = error.reply().is_some() && !is_loading;
+            let is_busy = error.has_code("BUSY");
+            let is_refused = error.reply().is_some() && !is_loading && !is_busy;
             let code = if is_refused { UNKNOWN } else { Verdict::Down.exit_code() };
             let mut failure = Failure::from(error);
             if is_loading {
                 failure = failure.advise(
                     "A loading node does not show its cluster, which may be serving. Name another node, or wait for the load.",
                 );
+            }
+            if is_busy {
+                failure = failure.advise("A script holds this node up. Name another node to see the cluster.");
             }
             (format!("{failure}\n{}", failure.advice()), code)
         })?;

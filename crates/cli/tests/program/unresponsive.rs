@@ -47,10 +47,10 @@ fn an_endless_script_is_ended_or_discarded_by_a_failover() {
     let mut caller = cluster[0].connect();
     caller.send(["EVAL", ENDLESS, "1", "queue"]);
     until("the script that only reads is ended", || {
-        cluster[0].ask_any("LLEN queue");
+        drop(cluster[0].ask_any("LLEN queue"));
         cluster[0].log().contains("A script that has not written is ended")
     });
-    assert!(caller.read().contains("kept other clients waiting"));
+    assert!(caller.read_error().contains("kept other clients waiting"));
     assert_eq!(cluster[0].field("role"), "master");
 
     caller.send(["EVAL", &format!("redis.call('rpush', KEYS[1], 'half') {ENDLESS}"), "1", "queue"]);
@@ -66,7 +66,7 @@ fn an_endless_script_is_ended_or_discarded_by_a_failover() {
 #[test]
 #[ignore = "needs several servers"]
 fn a_script_that_may_go_on_is_a_finding_and_gives_way_to_a_forced_failover() {
-    let lines = "cluster-node-timeout 2000\nbusy-reply-threshold 100\ncluster-end-busy-scripts no";
+    let lines = "cluster-node-timeout 2000\nbusy-reply-threshold 100\ncluster-end-busy-scripts no\nworkers 2";
     let cluster = Operated::start("abc", lines);
     cluster.expect("apply @0 @1 @2 --shards 1 --replicas 2 --yes", 0, &[]);
     let primary = cluster.owner("queue");
@@ -74,12 +74,12 @@ fn a_script_that_may_go_on_is_a_finding_and_gives_way_to_a_forced_failover() {
     let mut caller = cluster[primary].connect();
     caller.send(["EVAL", &format!("redis.call('rpush', KEYS[1], 'half') {ENDLESS}"), "1", "queue"]);
     until("the primary reports the script", || {
-        cluster[primary].ask_any("LLEN queue");
+        drop(cluster[primary].ask_any("LLEN queue"));
         cluster[primary].figure("busy_script_ms") > 0
     });
     cluster.expect("status @0", 1, &["refused with BUSY"]);
     let heir = (primary + 1) % 3;
-    cluster.expect(&format!("failover @0 @{heir} --force --yes"), 0, &[]);
+    cluster.expect(&format!("failover @{heir} --force --yes"), 0, &[]);
     until("the heir serves", || cluster[heir].ask_any("LRANGE queue 0 -1") == "first");
     until("the former primary is in sync", || is_in_sync(&cluster[primary]));
 }

@@ -4,6 +4,7 @@
 use larder_base::time::Millis;
 
 use super::core::Core;
+use crate::roster::flaws::{self, Flaw};
 use crate::routing::ClusterState;
 
 impl Core {
@@ -16,7 +17,9 @@ impl Core {
         }
         assert!(!self.is_cut_off(), "a primary serves only after a majority has confirmed it");
         assert!(!self.has_lost_data(), "a primary that has lost data serves nothing");
-        if self.detection.has_released_lease() && !self.is_resigning() {
+        // The simulator must catch that variant by its effects.
+        let is_flawed = flaws::has(Flaw::UnresponsivePrimaryAcknowledges);
+        if self.detection.has_released_lease() && !self.is_resigning() && !is_flawed {
             let pause = self.election.manual().paused_until().unwrap_or(Millis(i64::MIN));
             assert!(self.deadline() <= pause, "a primary without its lease writes nothing");
         }
