@@ -531,6 +531,14 @@ impl Tracking {
         }
     }
 
+    /// Whether some tracker redirects its invalidations to this connection.
+    pub fn is_target(&self, id: u64) -> bool {
+        let has_one =
+            |list: &ReadMostly<Trackers>| redirecting_to(&list.read(), id).next().is_some();
+        self.redirects.load(Ordering::Acquire) > 0
+            && (has_one(&self.readers) || has_one(&self.broadcasters))
+    }
+
     /// A connection closed: those that redirect to it are told.
     pub fn closed(&self, engine: &Engine, id: u64) {
         if self.redirects.load(Ordering::Acquire) == 0 {

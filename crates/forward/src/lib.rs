@@ -30,6 +30,7 @@ pub mod scan;
 pub mod sequence;
 mod split;
 pub mod subscriptions;
+pub mod ticket;
 pub mod topology;
 pub mod transaction;
 pub mod trunk;

@@ -59,6 +59,19 @@ impl Pop {
         self.tried.is_none()
     }
 
+    /// The client's request, with what is left of its timeout.
+    pub(crate) fn request(&self, left_ms: Option<i64>) -> Vec<u8> {
+        let mut words = vec![self.name.as_bytes().to_vec()];
+        words.extend(self.keys.iter().chain([&self.timeout]).cloned());
+        if let Some(left) = left_ms {
+            let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+            Timeout::in_seconds(Args::new(&args), args.len() - 1).shorten(&mut words, left);
+        }
+        let mut request = Vec::new();
+        larder_protocol::encode_command(&mut request, &words);
+        request
+    }
+
     /// What follows the replies to the current step. Those of abandoned waits are empty.
     pub(crate) fn after(&mut self, replies: &[&[u8]]) -> Next {
         let reply = replies.iter().copied().find(|reply| !reply.is_empty()).unwrap_or_default();

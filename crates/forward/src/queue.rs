@@ -237,6 +237,8 @@ pub struct Queue {
     is_timed: bool,
     /// The scripts that have run over each link since the queue was last empty. An older proof may precede a SCRIPT FLUSH.
     loaded: Vec<(LinkId, u32)>,
+    /// The blocked request that is being [recalled](Queue::recall), or was once the queue is empty.
+    recalled: Vec<u8>,
 }
 
 impl Queue {
@@ -580,6 +582,12 @@ impl Queue {
                     join.of(&replies, parts.first().and_then(|one| one.node), topology)
                 }
             };
+            if let Joined::Reply(reply) = &joined
+                && self.ends_recall(reply)
+            {
+                out.extend_from_slice(&after);
+                continue;
+            }
             match joined {
                 Joined::Reply(reply) if is_wanted => write(&reply, out),
                 Joined::Reply(_) | Joined::Nothing => {}

@@ -6,8 +6,11 @@
 //!
 //! A connection becomes a trunk with `CLIENT FORWARDING username STREAMS`. After the reply, both sides send frames. A frame's
 //! header has 13 bytes: the stream (8), the kind (1) and a number (4), all little-endian. The bytes of a stream are plain RESP.
+//!
+//! A proxy uses the same frames for the connections of applications, and a few more: see [`proxied`].
 
 pub mod pings;
+pub mod proxied;
 pub mod served;
 #[cfg(test)]
 mod tests;
@@ -25,6 +28,9 @@ pub const TRUNK_KEPT_BYTES: usize = 64 << 10;
 pub(crate) const STREAM_KEPT_BYTES: usize = 2 << 10;
 
 const HEADER_BYTES: usize = 13;
+/// The kind of the bytes that belong to the next frame.
+const ATTACHMENT: u8 = 8;
+const ATTACHMENT_BYTES_MAX: usize = 4 * WINDOW_BYTES;
 
 /// The status with which a node accepts a trunk. Its streams can [stand by](crate::subscriptions).
 pub const STANDS_BY: &str = "OK STANDBY";
@@ -48,6 +54,21 @@ pub enum Unblock {
 impl Unblock {
     /// The reply for [`Unblock::Error`].
     pub const ERROR: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+}
+
+/// The steps in which a proxy's stream leaves a node. Only [`Step::Done`] lets it go on elsewhere.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// From the proxy: stop the stream if it can move.
+    Ask,
+    /// The same, but close a client that listens for messages or invalidations.
+    Insist,
+    /// From the node, after the last reply: no further request runs here.
+    Stop,
+    /// From the proxy: no further bytes follow.
+    Confirm,
+    /// From the node, with [`proxied::Remains`]: the stream is over.
+    Done,
 }
 
 /// One message about a stream.
@@ -75,6 +96,10 @@ pub enum Frame<'b> {
     GivenUp,
     /// The owner's answer to [`Frame::AnswersPings`]: its streams can run [in sequence](crate::sequence).
     OffersSequence,
+    /// Between a proxy and a node.
+    Move(Step),
+    /// From a node to a proxy, with a [`proxied::Directory`].
+    Directory,
 }
 
 /// The peer broke the rules of a trunk.
@@ -98,16 +123,29 @@ impl Frame<'_> {
             Frame::GivenUp => (6, 2),
             Frame::Pong => (7, 0),
             Frame::OffersSequence => (7, 1),
+            Frame::Move(step) => (9, step as usize),
+            Frame::Directory => (10, 0),
         };
-        let Ok(number) = u32::try_from(number) else { unreachable!("a window bounds the number") };
-        let out = out.end();
-        out.extend_from_slice(&stream.to_le_bytes());
-        out.push(kind);
-        out.extend_from_slice(&number.to_le_bytes());
+        put_header(stream, kind, number, out);
         if let Frame::Data(bytes) = self {
-            out.extend_from_slice(bytes);
+            out.end().extend_from_slice(bytes);
         }
     }
+}
+
+/// Appends bytes that belong to the next frame.
+pub fn attach(bytes: &[u8], out: &mut Buffer) {
+    put_header(0, ATTACHMENT, bytes.len(), out);
+    out.end().extend_from_slice(bytes);
+}
+
+#[inline]
+fn put_header(stream: StreamId, kind: u8, number: usize, out: &mut Buffer) {
+    let Ok(number) = u32::try_from(number) else { unreachable!("a window bounds the number") };
+    let out = out.end();
+    out.extend_from_slice(&stream.to_le_bytes());
+    out.push(kind);
+    out.extend_from_slice(&number.to_le_bytes());
 }
 
 /// Finds the frames in the bytes of a trunk. It copies no data.
@@ -117,9 +155,17 @@ pub struct Decoder {
     partial: Vec<u8>,
     /// The stream whose data comes next, and how many bytes of it.
     data: (StreamId, usize),
+    attachment: Vec<u8>,
+    /// The bytes that the attachment still lacks.
+    awaited: usize,
 }
 
 impl Decoder {
+    /// The attachment of the frame that was just reported.
+    pub fn take_attachment(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.attachment)
+    }
+
     /// Takes the next frame from `bytes`; `None` when they are used up.
     ///
     /// # Errors
@@ -130,6 +176,12 @@ impl Decoder {
         bytes: &mut &'b [u8],
     ) -> Result<Option<(StreamId, Frame<'b>)>, TrunkError> {
         while self.data.1 == 0 {
+            if self.awaited > 0 {
+                let piece;
+                (piece, *bytes) = bytes.split_at(self.awaited.min(bytes.len()));
+                self.attachment.extend_from_slice(piece);
+                self.awaited -= piece.len();
+            }
             let Some([id @ .., kind, a, b, c, d]) = self.header(bytes) else { return Ok(None) };
             let (stream, number) = (u64::from_le_bytes(id), u32::from_le_bytes([a, b, c, d]));
             let frame = match kind {
@@ -147,6 +199,16 @@ impl Decoder {
                 6 => Frame::Ping,
                 7 if number == 1 => Frame::OffersSequence,
                 7 => Frame::Pong,
+                ATTACHMENT if number as usize <= ATTACHMENT_BYTES_MAX => {
+                    (self.attachment, self.awaited) = (Vec::new(), number as usize);
+                    continue;
+                }
+                9 if number == 0 => Frame::Move(Step::Ask),
+                9 if number == 1 => Frame::Move(Step::Insist),
+                9 if number == 2 => Frame::Move(Step::Stop),
+                9 if number == 3 => Frame::Move(Step::Confirm),
+                9 if number == 4 => Frame::Move(Step::Done),
+                10 => Frame::Directory,
                 _ => return Err(TrunkError("a frame is of an unknown kind")),
             };
             return Ok(Some((stream, frame)));
@@ -228,7 +290,7 @@ impl Window {
     /// some once all its bytes are read.
     #[inline]
     pub fn is_due(&self, unread: usize) -> bool {
-        self.received - unread >= WINDOW_BYTES / 2
+        self.received.saturating_sub(unread) >= WINDOW_BYTES / 2
     }
 
     /// Grants all received bytes again but the `unread` ones.

@@ -53,6 +53,17 @@ pub struct Written {
     doubt: Doubt,
     /// The replicas that the running WAIT asks for.
     wanted: Option<i64>,
+    /// The doubt also concerns writes from before this node's last term as a primary.
+    has_older_doubt: bool,
+}
+
+/// The same for a client that moves to another node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Unconfirmed {
+    /// The nodes that have run the writes.
+    pub nodes: Vec<NodeId>,
+    /// One of them has been replaced since, and nobody can check what its successor has.
+    pub may_be_lost: bool,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -65,6 +76,37 @@ enum Doubt {
 }
 
 impl Written {
+    /// What a client takes along that leaves the node `me`. The next node decides whether a demotion has lost the writes here.
+    pub fn export(
+        &self,
+        own: Offset,
+        (me, is_owner): (NodeId, bool),
+        losses: &Losses,
+    ) -> Unconfirmed {
+        let is_in_doubt = match self.doubt {
+            Doubt::None => false,
+            Doubt::Unreported => is_owner || self.has_older_doubt || own == self.settled,
+            Doubt::Reported => own == self.settled,
+        };
+        let here = (own != self.settled).then_some(me);
+        Unconfirmed {
+            nodes: self.nodes.iter().map(|(node, _)| *node).chain(here).collect(),
+            may_be_lost: is_in_doubt
+                || self.nodes.iter().any(|(node, since)| losses.has_one_since(*node, *since)),
+        }
+    }
+
+    /// The state of a client that has come with writes on these other nodes, and with writes here after `settled`.
+    pub fn import(others: Unconfirmed, settled: Offset, losses: &Losses) -> Written {
+        Written {
+            nodes: others.nodes.into_iter().map(|node| (node, losses.now())).collect(),
+            settled,
+            doubt: if others.may_be_lost { Doubt::Unreported } else { Doubt::None },
+            has_older_doubt: others.may_be_lost,
+            ..Written::default()
+        }
+    }
+
     /// The client forwards a request while no other is under way.
     pub fn note_request(&mut self, moment: u64) {
         (self.began, self.wanted) = (moment, None);
@@ -83,6 +125,7 @@ impl Written {
     /// This node has lost its slots.
     pub fn note_demotion(&mut self, own: Offset) {
         if own != self.settled {
+            self.has_older_doubt |= self.doubt == Doubt::Unreported;
             self.doubt = Doubt::Unreported;
         }
     }

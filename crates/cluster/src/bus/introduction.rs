@@ -31,6 +31,8 @@ pub type Token = [u8; 32];
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterSecret(Vec<u8>);
 
+const TICKET_ROLE: &[u8] = b"larder ticket";
+
 impl ClusterSecret {
     /// Returns `None` for an empty text.
     #[must_use]
@@ -50,14 +52,29 @@ impl ClusterSecret {
         self.mac(nonces, seed).verify_slice(tag).is_ok()
     }
 
-    fn mac(&self, nonces: &Nonces, seed: Option<&Identity>) -> Hmac<Sha256> {
+    /// The tag of a session that moves between two nodes.
+    #[must_use]
+    pub fn sign_ticket(&self, ticket: &[u8]) -> Token {
+        self.mac_of(&[TICKET_ROLE, ticket]).finalize().into_bytes().into()
+    }
+
+    /// Compares a tag with that of [`ClusterSecret::sign_ticket`] in constant time.
+    #[must_use]
+    pub fn verifies_ticket(&self, ticket: &[u8], tag: &Token) -> bool {
+        self.mac_of(&[TICKET_ROLE, ticket]).verify_slice(tag).is_ok()
+    }
+
+    fn mac_of(&self, parts: &[&[u8]]) -> Hmac<Sha256> {
         let Ok(mac) = Hmac::<Sha256>::new_from_slice(&self.0) else {
             unreachable!("HMAC accepts keys of any length")
         };
+        parts.iter().fold(mac, Mac::chain_update)
+    }
+
+    fn mac(&self, nonces: &Nonces, seed: Option<&Identity>) -> Hmac<Sha256> {
         let role: &[u8] = if seed.is_some() { b"larder seed" } else { b"larder caller" };
         let identity = seed.map(Identity::encode).unwrap_or_default();
-        let parts = [role, &nonces.seed, &nonces.caller, &identity];
-        parts.into_iter().fold(mac, Mac::chain_update)
+        self.mac_of(&[role, &nonces.seed, &nonces.caller, &identity])
     }
 }
 

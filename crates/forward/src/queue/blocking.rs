@@ -84,7 +84,48 @@ impl Queue {
         if place.parts.iter().any(Progress::is_on_plain_link) {
             return Err(BlockedOnPlainLink);
         }
-        Ok(place.interrupt.replace(Interrupt { how, version }).is_none())
+        let was_recalled = !std::mem::take(&mut self.recalled).is_empty();
+        Ok(place.interrupt.replace(Interrupt { how, version }).is_none() || was_recalled)
+    }
+
+    /// Asks for the client's only request to end its wait, so that it can be repeated elsewhere. The owner decides, as for
+    /// CLIENT UNBLOCK. Returns false if that is not possible now, or if the request has more than `bytes_max`.
+    pub fn recall(&mut self, bytes_max: usize, now: Millis) -> bool {
+        let is_ready = |it: &Progress| {
+            !it.is_on_plain_link() && it.part.timeout.is_some_and(|timeout| !timeout.is_relative)
+        };
+        let is_free = |it: &Place| it.interrupt.is_none() && it.parts.iter().all(is_ready);
+        if !self.only_blocks() || !self.places.iter().all(is_free) {
+            return false;
+        }
+        self.keep_timeout(Ticket { place: self.first, part: 0 }, now);
+        let Some(place) = self.places.front_mut() else { return false };
+        let request = match (&place.join, place.parts.as_slice()) {
+            (Join::Pop(pop), _) => pop.request(place.until.map(|until| until.since(now))),
+            (Join::Only | Join::OrSplit(_), [only]) => only.part.bytes.clone(),
+            _ => return false,
+        };
+        if request.len() > bytes_max {
+            return false;
+        }
+        place.interrupt = Some(Interrupt { how: Unblock::Error, version: Version::Resp2 });
+        (place.is_alone, self.recalled) = (true, request);
+        true
+    }
+
+    /// Whether a reply only says that the recalled request has not run.
+    #[inline]
+    pub(super) fn ends_recall(&mut self, reply: &[u8]) -> bool {
+        if !self.recalled.is_empty() && reply != error(Unblock::ERROR) {
+            self.recalled = Vec::new();
+        }
+        !self.recalled.is_empty()
+    }
+
+    /// The recalled request, once its owner has given it up. It must be the client's next one.
+    pub fn take_recalled(&mut self) -> Option<Vec<u8>> {
+        let has_ended = !self.recalled.is_empty() && self.is_empty() && !self.is_cut_off;
+        has_ended.then(|| std::mem::take(&mut self.recalled))
     }
 
     /// Passes CLIENT UNBLOCK on. That is repeated until the reply comes, because the request may not have blocked yet.

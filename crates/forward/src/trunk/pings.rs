@@ -65,6 +65,11 @@ impl Pings {
         self.answered >= ping
     }
 
+    /// Whether something has arrived lately. A proxy pings twice a second.
+    pub fn is_heard(&self, now: Millis) -> bool {
+        self.heard.is_some_and(|heard| now.since(heard) < 2 * SILENCE_MS_MIN)
+    }
+
     /// Whether it should have answered by now.
     pub fn is_overdue(&self, now: Millis) -> bool {
         self.owed_since.is_some_and(|since| now.since(since).abs() >= PONG_MS_MAX)

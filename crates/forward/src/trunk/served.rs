@@ -1,14 +1,17 @@
 //! The owner's end of a trunk. To the worker that serves it, each stream behaves like a non-blocking socket.
 
+mod stopping;
+
 use std::collections::{HashMap, VecDeque};
 
 use larder_base::time::Millis;
 use rustc_hash::FxBuildHasher;
 
+use self::stopping::{OfProxy, Stopped};
 use super::pings::Pings;
 use super::{
-    Decoder, Frame, STREAMS_MAX, StreamId, TRUNK_KEPT_BYTES, TrunkError, UNSENT_BYTES_MAX, Unblock,
-    Window,
+    Decoder, Frame, STREAMS_MAX, Step, StreamId, TRUNK_KEPT_BYTES, TrunkError, UNSENT_BYTES_MAX,
+    Unblock, Window,
 };
 use crate::buffer::Buffer;
 
@@ -40,6 +43,8 @@ pub struct Readiness {
     pub is_cancelled: bool,
     /// The entry node wants its blocked request to end.
     pub unblock: Option<Unblock>,
+    /// The proxy wants it stopped: [`Step::Ask`] or [`Step::Insist`].
+    pub wish: Option<Step>,
 }
 
 #[derive(Default)]
@@ -56,11 +61,20 @@ struct Stream {
     is_stalled: bool,
     /// It is in [`Streams::withheld`].
     is_withheld: bool,
+    opening: Vec<u8>,
+    wish: Option<Step>,
+    /// See [`Streams::pause`].
+    is_paused: bool,
+    stopped: Option<Box<Stopped>>,
 }
 
 impl Stream {
     fn has_input(&self) -> bool {
-        !self.input.bytes().is_empty() && !self.is_withheld
+        !self.input.bytes().is_empty() && !self.hides_input()
+    }
+
+    fn hides_input(&self) -> bool {
+        self.is_withheld || self.is_paused && !self.has_ended
     }
 
     fn note_change(&mut self, id: StreamId, changed: &mut VecDeque<StreamId>) {
@@ -90,6 +104,7 @@ pub struct Streams {
     withheld: Vec<StreamId>,
     /// The pings to the entry node.
     pub pings: Pings,
+    proxy: Option<OfProxy>,
 }
 
 impl Streams {
@@ -134,9 +149,14 @@ impl Streams {
                 Frame::Ping => Frame::Pong.encode(id, &mut self.output),
                 Frame::Pong => self.take_pong(id),
                 Frame::AnswersPings => {
-                    self.pings.are_known = true;
-                    Frame::OffersSequence.encode(id, &mut self.output);
+                    let is_first = !std::mem::replace(&mut self.pings.are_known, true);
+                    match self.proxy {
+                        Some(_) if is_first => self.send_directory(),
+                        Some(_) => {}
+                        None => Frame::OffersSequence.encode(id, &mut self.output),
+                    }
                 }
+                Frame::Move(Step::Confirm) => self.take_confirmation(id)?,
                 _ => self.take(id, frame)?,
             }
         }
@@ -148,10 +168,11 @@ impl Streams {
 
     fn open(&mut self, id: StreamId) -> Result<(), TrunkError> {
         // The entry node does not count the streams that it has closed, and that are still being cleaned up here.
-        if self.streams.len() >= 2 * STREAMS_MAX || self.streams.contains_key(&id) {
+        if self.count() >= 2 * STREAMS_MAX || self.streams.contains_key(&id) {
             return Err(TrunkError("it opens too many streams, or one twice"));
         }
-        self.streams.insert(id, Stream::default());
+        let opening = self.decoder.take_attachment();
+        self.streams.insert(id, Stream { opening, ..Stream::default() });
         self.opened.push_back(id);
         Ok(())
     }
@@ -174,9 +195,18 @@ impl Streams {
             Frame::GivenUp => {}
             Frame::Credit(bytes) => stream.window.add_credit(bytes)?,
             Frame::End => stream.has_ended = true,
+            Frame::Close if stream.stopped.is_some() => {
+                self.streams.remove(&id);
+                return Ok(());
+            }
             Frame::Close => stream.is_cancelled = true,
             Frame::Unblock(how) => stream.unblock = Some(how),
+            Frame::Move(step @ (Step::Ask | Step::Insist)) if self.proxy.is_some() => {
+                stream.wish = Some(step);
+            }
             Frame::Open
+            | Frame::Move(_)
+            | Frame::Directory
             | Frame::Ping
             | Frame::Pong
             | Frame::AnswersPings
@@ -219,6 +249,7 @@ impl Streams {
                 has_room: stream.window.has_credit() && !stream.is_stalled,
                 is_cancelled: stream.is_cancelled,
                 unblock: stream.unblock.take(),
+                wish: stream.wish.take(),
             });
         }
     }
@@ -231,7 +262,7 @@ impl Streams {
     /// Moves bytes of a stream to `buffer`, and returns their number; `None` at its end.
     pub fn read(&mut self, id: StreamId, buffer: &mut [u8]) -> Option<usize> {
         let stream = self.streams.get_mut(&id).filter(|stream| !stream.is_cancelled)?;
-        if stream.is_withheld {
+        if stream.hides_input() {
             return Some(0);
         }
         let count = buffer.len().min(stream.input.bytes().len());
@@ -252,7 +283,8 @@ impl Streams {
         let is_full = self.is_full();
         let stream = self.streams.get_mut(&id).filter(|stream| !stream.is_cancelled)?;
         let credit = stream.window.credit();
-        let is_long = bytes.len() > credit.max(LONG_BYTES_MIN);
+        // A proxy passes each piece on.
+        let is_long = bytes.len() > credit.max(LONG_BYTES_MIN) && self.proxy.is_none();
         let begins = is_long && credit > 0 && !self.unfinished.contains(&id);
         if is_full || (begins && self.unfinished.len() >= UNFINISHED_MAX) {
             match std::mem::replace(&mut stream.is_stalled, true) {
@@ -275,7 +307,7 @@ impl Streams {
     /// Gives the turn to the streams that wait with a long reply. Call it a few times a second: the clients of those that have
     /// it may have stopped reading. Returns whether any waited.
     pub fn rotate(&mut self) -> bool {
-        let has_waiting = !self.deferred.is_empty();
+        let has_waiting = self.end_pauses() || !self.deferred.is_empty();
         self.unfinished.clear();
         self.resume_deferred(usize::MAX);
         has_waiting
@@ -290,8 +322,11 @@ impl Streams {
         }
     }
 
-    /// Ends a stream after what was written to it.
+    /// Ends a stream after what was written to it, unless it is stopped.
     pub fn close(&mut self, id: StreamId) {
+        if self.streams.get(&id).is_some_and(|stream| stream.stopped.is_some()) {
+            return;
+        }
         if self.streams.remove(&id).is_some_and(|stream| !stream.is_cancelled) {
             Frame::Close.encode(id, &mut self.output);
         }
@@ -321,6 +356,7 @@ impl Streams {
     /// So many of them have been sent.
     pub fn note_sent(&mut self, count: usize) {
         self.output.consume(count, TRUNK_KEPT_BYTES);
+        self.return_remains();
         if self.is_full() {
             return;
         }
