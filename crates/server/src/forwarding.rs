@@ -419,7 +419,7 @@ impl Forwarder {
         }
         let late = connection.replies.late_links(now.saturating_add(-LATE_MS));
         late.filter(|(_, writes)| *writes).for_each(|(id, _)| self.links.end_input(id));
-        let has_unread = connection.stream.has_unread_data();
+        let has_unread = connection.has_unread_data();
         let timeout = if has_unread { BULK_TIMEOUT_MS_MIN } else { TIMEOUT_MS_MIN };
         if session.unsent() == 0 && has_waited(timeout) {
             session.close();

@@ -392,8 +392,11 @@ pub struct ConnectionCounts {
     pub rejected: AtomicU64,
     /// The open ones that threads of their own serve, apart from replicas.
     pub handed_over: HandedOverList,
-    /// The open ones that are trunks of other nodes.
+    /// The open ones that are trunks.
     pub trunks: AtomicUsize,
+    /// The trunks of proxies, by their numbers.
+    pub proxies:
+        parking_lot::Mutex<std::collections::BTreeMap<u64, Arc<crate::client::trunk::Trunk>>>,
     /// The open ones beyond `maxclients`.
     pub reserve: Arc<Reserve>,
     /// The number of the last client.

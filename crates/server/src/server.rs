@@ -17,6 +17,7 @@ pub mod liveness;
 mod memory_accounts;
 pub mod password_file;
 pub mod protected_mode;
+mod proxies;
 pub mod renames;
 pub mod shutdown;
 pub mod shutdown_state;

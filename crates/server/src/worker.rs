@@ -27,6 +27,7 @@ mod moving;
 mod parking;
 pub mod placement;
 mod postponed;
+mod proxied;
 mod reading;
 mod reporting;
 mod serving;
@@ -160,6 +161,7 @@ pub struct Worker {
     placement: placement::Placement,
     forwarder: Forwarder,
     trunks: trunks::Trunks,
+    proxied: proxied::Proxied,
     long_scripts: stand_in::LongScripts,
 }
 
@@ -200,6 +202,7 @@ impl Worker {
             heavy: 0,
             placement: placement::Placement::default(),
             trunks: trunks::Trunks::default(),
+            proxied: proxied::Proxied::default(),
             long_scripts: stand_in::LongScripts::default(),
         }
     }
@@ -300,6 +303,9 @@ impl Worker {
         self.flush(&mut state);
         if server.shutdown.drain.is_on() || self.queues.draining_since.is_some() {
             self.drain_clients(&mut state);
+        }
+        if !self.trunks.is_empty() {
+            self.review_proxies(&mut state);
         }
         self.give_back();
         if is_limited {
@@ -506,15 +512,10 @@ impl Worker {
             WorkerMessage::Fetched(token) => self.on_fetched(state, token),
             WorkerMessage::LongRequestEnded => self.end_long_request(state),
             WorkerMessage::Wake(token) => self.waits.wake(token),
-            WorkerMessage::Trunk(client) => self.adopt_trunk(state, client),
+            WorkerMessage::Trunk(client, proxy) => self.adopt_trunk(state, client, proxy),
             WorkerMessage::Moved(token) => self.take_over(state, token),
             WorkerMessage::Attended(client) => {
-                if !client.connection.is_stream() {
-                    state.stats.connections += 1;
-                    self.server.reports.note_arrived(self.number);
-                }
-                let token = state.add_client(client);
-                self.take_over(state, token);
+                self.add_admitted(state, client);
             }
             WorkerMessage::Sweep(share, from) => self.sweeper.take_share(share, from),
             WorkerMessage::Close(token) => self.close(state, token),
@@ -531,6 +532,16 @@ impl Worker {
                 self.watch_listeners_or_later();
             }
         }
+    }
+
+    /// Serves a client that was not made by this worker's listener.
+    fn add_admitted(&mut self, state: &mut MutexGuard<'_, WorkerState>, client: Box<Client>) {
+        if !client.connection.is_node_stream() {
+            state.stats.connections += 1;
+            self.server.reports.note_arrived(self.number);
+        }
+        let token = state.add_client(client);
+        self.take_over(state, token);
     }
 
     /// The reply of a command that had waited has come.
@@ -609,7 +620,7 @@ impl Worker {
     }
 
     fn close(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
-        if self.release(state, token).is_some_and(|client| !client.connection.is_stream()) {
+        if self.release(state, token).is_some_and(|client| !client.connection.is_node_stream()) {
             self.server.node.connected.open.fetch_sub(1, Ordering::AcqRel);
         }
     }
@@ -630,7 +641,7 @@ impl Worker {
         client.connection.charge = Charge::default();
         match client.connection.departs.take() {
             Some(Departure::Threads(take_over)) => take_over(*client),
-            Some(Departure::Trunk) => self.deal_trunk(client),
+            Some(Departure::Trunk(proxy)) => self.deal_trunk(client, proxy),
             None => {}
         }
     }
@@ -642,12 +653,13 @@ impl Worker {
         token: u64,
     ) -> Option<Box<Client>> {
         let mut client = state.remove(token)?;
-        if !client.session.is_gone() && !client.connection.is_stream() {
+        if !client.session.is_gone() && !client.connection.is_node_stream() {
             self.server.reports.note_left(self.number);
         }
         client.connection.deregister(&self.reactor);
         if let Some(Multiplexed::Trunk(trunk)) = &client.connection.multiplexed {
             self.trunks.close(trunk);
+            self.server.node.connected.proxies.lock().remove(&trunk.number);
             self.server.node.connected.trunks.fetch_sub(1, Ordering::AcqRel);
         }
         if let Some(waiter) = &client.session.waiting {

@@ -14,7 +14,7 @@ use super::flow::{Flow, Peer};
 use super::forwarding::Forwarding;
 use super::input::Input;
 use super::session::{Remote, Session};
-use super::trunk::Multiplexed;
+use super::trunk::{Multiplexed, TrunkStream};
 use crate::working_memory::charge::Charge;
 
 /// A session with the connection that it came over. Workers own these.
@@ -63,8 +63,8 @@ pub struct Connection {
 pub enum Departure {
     /// Threads of its own serve it.
     Threads(TakeOver),
-    /// It becomes a trunk.
-    Trunk,
+    /// It becomes a trunk of another node, or of the proxy with this name.
+    Trunk(Option<Vec<u8>>),
 }
 
 /// Takes a connection over that leaves its worker for threads of its own: a replica, or a node that brings slots.
@@ -113,9 +113,14 @@ pub struct Admitted {
 impl Client {
     /// A new connection with a new session.
     pub fn new(stream: Stream, id: u64, authenticated: bool, now: Millis) -> Client {
+        Client::over(Arc::new(stream), id, authenticated, now)
+    }
+
+    /// The same for a socket that may be shared.
+    pub fn over(stream: Arc<Stream>, id: u64, authenticated: bool, now: Millis) -> Client {
         let remote = Remote { address: stream.peer().clone(), is_tls: stream.is_tls() };
         Client {
-            connection: Connection::new(Arc::new(stream)),
+            connection: Connection::new(stream),
             session: Session::new(id, remote, authenticated, now),
         }
     }
@@ -123,7 +128,7 @@ impl Client {
     /// Handles a request of a stream that must not run, and returns true then. See [`larder_forward::sequence`].
     #[inline]
     pub fn intercept(&mut self, args: Args<'_>) -> bool {
-        self.connection.is_stream()
+        self.connection.is_node_stream()
             && self.session.modes.sequence.intercept(args, &mut self.session.out)
     }
 
@@ -163,6 +168,42 @@ impl Connection {
     #[inline]
     pub fn is_stream(&self) -> bool {
         matches!(self.multiplexed, Some(Multiplexed::Stream(_)))
+    }
+
+    /// Whether it is a stream of another node, which has admitted and counted the client behind it.
+    #[inline]
+    pub fn is_node_stream(&self) -> bool {
+        matches!(&self.multiplexed, Some(Multiplexed::Stream(it)) if it.trunk.proxy.is_none())
+    }
+
+    /// Its stream, if it comes through a proxy.
+    #[inline]
+    pub fn proxied(&self) -> Option<&TrunkStream> {
+        match &self.multiplexed {
+            Some(Multiplexed::Stream(stream)) if stream.trunk.proxy.is_some() => Some(stream),
+            _ => None,
+        }
+    }
+
+    /// Whether bytes wait to be read.
+    pub fn has_unread_data(&self) -> bool {
+        if self.is_stream() { self.holds_input() } else { self.stream.has_unread_data() }
+    }
+
+    /// The number of bytes that were read and have not run.
+    pub fn unrun_len(&self) -> usize {
+        let Codec::Resp(RespCodec { split: Some(split), .. }) = &self.codec else {
+            return self.input.len();
+        };
+        split.bytes.len() + self.input.len()
+    }
+
+    /// Puts a RESP request before those bytes. All are parsed anew.
+    pub fn unread(&mut self, mut request: Vec<u8>) {
+        let split = std::mem::take(self.codec.resp()).split;
+        request.extend_from_slice(split.as_ref().map_or(&[][..], |split| &split.bytes));
+        request.extend_from_slice(&self.input);
+        (self.input, self.charge.is_stale) = (request.into(), true);
     }
 
     /// Whether its bytes pass through a socket of its own unchanged.

@@ -127,7 +127,7 @@ impl Client {
     pub fn as_holder(&self, token: u64, now: Millis) -> Option<Holder> {
         let Client { connection, session } = self;
         let (charge, backlog) = (&connection.charge, &session.delivery.backlog);
-        if !charge.is_stale || (session.modes.no_evict && !connection.is_stream()) {
+        if !charge.is_stale || (session.modes.no_evict && !connection.is_node_stream()) {
             return None;
         }
         let awaits_reply = charge.awaits(Need::Reply) || !connection.replies.is_empty();

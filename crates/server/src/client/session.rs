@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicBool;
 
 use larder_acl::User;
 use larder_base::time::Millis;
-use larder_cluster::replication::{Offset, ReplicaState};
+use larder_cluster::replication::{Offset, Position, ReplicaState, ReplicationId};
 use larder_commands::Flags;
 use larder_commands::cost::Estimate;
 use larder_commands::omitted::Omitted;
@@ -53,6 +53,8 @@ pub struct Session {
     pub via: Via,
     /// The number of its stream, if it is one.
     pub stream: Option<u64>,
+    /// It comes through a proxy.
+    pub is_proxied: bool,
     /// Which requests its port takes.
     pub port: PortRole,
     /// The user, and how far the client has authenticated.
@@ -216,6 +218,23 @@ pub struct ReplicationPart {
     pub last_write_end: Offset,
     /// Where its unconfirmed writes have run, if it forwards.
     pub written: Written,
+    /// The position of that last write, if this node has since left the history in which it ran.
+    pub left_behind: Option<Box<Position>>,
+}
+
+impl ReplicationPart {
+    /// The position of the client's last write here, if the node's present history is `history`.
+    pub fn last_write(&self, history: ReplicationId) -> Option<Position> {
+        let offset = self.last_write_end;
+        let earlier = self.left_behind.as_deref().filter(|it| it.offset == offset);
+        (offset > Offset(0)).then(|| earlier.copied().unwrap_or(Position { id: history, offset }))
+    }
+
+    /// This node has lost its slots, which it has served in `history`.
+    pub fn note_demotion(&mut self, history: ReplicationId) {
+        self.written.note_demotion(self.last_write_end);
+        self.left_behind = self.last_write(history).map(Box::new);
+    }
 }
 
 /// What the other end of a session is.
@@ -395,6 +414,7 @@ impl Session {
             remote,
             via: Via::Direct,
             stream: None,
+            is_proxied: false,
             port: PortRole::General,
             login: Login {
                 user: None,
@@ -540,6 +560,11 @@ impl Session {
     /// Has the next request pass the gate of the limits again, if the user has been given a rate.
     pub fn review_limits(&mut self) {
         self.login.cleared = self.login.cleared.filter(|_| !self.has_rate());
+    }
+
+    /// Whether the client runs on this machine. Anybody may be behind a proxy.
+    pub fn is_local(&self) -> bool {
+        self.remote.address.is_local() && !self.is_proxied
     }
 
     /// The name of the client's user.

@@ -1,4 +1,4 @@
-//! A trunk from another node, and its streams, as the connections of this node's clients use them.
+//! A trunk from another node or from a proxy, and its streams, as the connections of this node's clients use them.
 //!
 //! The trunk stays a client that runs no command, so CLIENT KILL and changes of its user apply to it. Each stream
 //! is a further client on the same worker, which reads and writes memory instead of a socket. The state is behind a lock because
@@ -36,6 +36,8 @@ pub struct Trunk {
     pub number: u64,
     /// Its connection.
     pub socket: Arc<Stream>,
+    /// The name of the proxy, if it comes from one.
+    pub proxy: Option<Vec<u8>>,
     streams: Mutex<Streams>,
     agenda: Agenda,
     is_on_agenda: AtomicBool,
@@ -43,10 +45,18 @@ pub struct Trunk {
 
 impl Trunk {
     /// A trunk whose connection has yet to send `handshake`.
-    pub fn new(number: u64, socket: Arc<Stream>, handshake: &[u8], agenda: Agenda) -> Arc<Trunk> {
-        let (streams, is_on_agenda) =
-            (Mutex::new(Streams::after(handshake)), AtomicBool::new(false));
-        let trunk = Trunk { number, socket, streams, agenda, is_on_agenda };
+    pub fn new(
+        (number, proxy): (u64, Option<Vec<u8>>),
+        socket: Arc<Stream>,
+        handshake: &[u8],
+        agenda: Agenda,
+    ) -> Arc<Trunk> {
+        let mut streams = Streams::after(handshake);
+        if proxy.is_some() {
+            streams.serve_proxy();
+        }
+        let (streams, is_on_agenda) = (Mutex::new(streams), AtomicBool::new(false));
+        let trunk = Trunk { number, socket, proxy, streams, agenda, is_on_agenda };
         trunk.put_on_agenda();
         Arc::new(trunk)
     }
@@ -91,6 +101,17 @@ impl Trunk {
     pub fn ping(&self, now: Millis) -> Option<u64> {
         self.put_on_agenda();
         self.streams.lock().ping(now)
+    }
+
+    /// See [`Streams::announce`].
+    pub fn announce(&self, directory: Vec<u8>) {
+        self.streams.lock().announce(directory);
+        self.put_on_agenda();
+    }
+
+    /// The number of its streams.
+    pub fn count(&self) -> usize {
+        self.streams.lock().count()
     }
 
     /// Looks at the state of its pings.
@@ -191,6 +212,27 @@ impl TrunkStream {
     /// Whether bytes wait to be read. No event reports them again.
     pub fn holds_input(&self) -> bool {
         self.trunk.streams.lock().has_input(self.id)
+    }
+
+    /// See [`Streams::take_opening`].
+    pub fn take_opening(&self) -> Vec<u8> {
+        self.trunk.streams.lock().take_opening(self.id)
+    }
+
+    /// See [`Streams::pause`].
+    pub fn pause(&self, is_paused: bool) {
+        let mut streams = self.trunk.streams.lock();
+        streams.pause(self.id, is_paused);
+        let has_news = streams.has_news();
+        drop(streams);
+        if has_news {
+            self.trunk.put_on_agenda();
+        }
+    }
+
+    /// See [`Streams::stop`]. Its client must be closed next.
+    pub fn stop(&self, ticket: Vec<u8>, unrun: Vec<u8>) {
+        self.trunk.streams.lock().stop(self.id, ticket, unrun);
     }
 
     /// Has the stream reported for the client with this token, once now and then after each change.

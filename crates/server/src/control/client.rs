@@ -91,6 +91,7 @@ const CLIENT: &[Command] = &[
         ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort))
     },
     super::forwarding::ROW,
+    super::forwarding::PROXY,
     Command {
         name: "getname",
         arity: 2,
@@ -251,6 +252,7 @@ fn client(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
         }
         "setname" => set_name(call, args.at(2))?,
         "forwarding" => super::forwarding::begin(call, args)?,
+        "proxy" => super::forwarding::begin_proxy(call, args)?,
         "subscribers" => super::forwarding::take_subscribers(call, args)?,
         "setinfo" => set_info(call, args)?,
         "list" => list(call, args)?,
@@ -433,7 +435,7 @@ pub fn end_wait(server: &Server, client: &Client, how: Unblock) -> bool {
     };
     server.node.engine.blocked.remove(waiter);
     let mut out = Vec::new();
-    if how == Unblock::Error && client.connection.is_stream() {
+    if how == Unblock::Error && client.connection.is_node_stream() {
         // Otherwise the entry node would take the error for the end of this node's role, and wait on.
         out.extend_from_slice(FINAL);
     }

@@ -150,7 +150,7 @@ fn set(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
     {
         return Err(LOADING);
     }
-    let local = call.session.remote.address.is_local();
+    let local = call.session.is_local();
     let (fresh, mut changed) = server
         .node
         .config()

@@ -198,7 +198,7 @@ const PROBES: &[Row] = &[
 fn allowed(call: &Call<'_, '_, '_>) -> Result<(), CommandError> {
     let fine = match call.runner.server.node.config().enable_debug_command {
         Permission::Yes => true,
-        Permission::Local => call.session.remote.address.is_local(),
+        Permission::Local => call.session.is_local(),
         Permission::No => false,
     };
     if fine {

@@ -1,5 +1,5 @@
 //! CLIENT FORWARDING, with which another node opens a link for the requests of its clients, and CLIENT SUBSCRIBERS, which it
-//! sends on such a link.
+//! sends on such a link. CLIENT PROXY opens the trunk of a proxy.
 
 use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
@@ -31,6 +31,40 @@ pub const SUBSCRIBERS: Command = Command {
     rules: Rules::LOCAL.and(Special::Auxiliary).and(Special::BesideScript),
     ..ROW
 };
+
+/// The row of CLIENT PROXY. It is no administrative command, because its streams get no more than a new connection would.
+pub const PROXY: Command = Command {
+    name: "proxy",
+    arity: 3,
+    since: "0.8.0",
+    flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
+    summary: "Internal: lets the connection carry the clients of `larder proxy`.",
+    usage: "name",
+    ..ROW
+};
+
+const PROXY_NAME_BYTES_MAX: usize = 300;
+
+/// Turns the connection into a proxy's trunk. The reply has this node's ID.
+pub fn begin_proxy(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    if !server.cluster.is_on() {
+        return Err(CommandError::text("ERR This instance has cluster support disabled"));
+    }
+    if args.at(2).len() > PROXY_NAME_BYTES_MAX || call.in_exec || call.session.via == Via::Link {
+        return Err(CommandError::SYNTAX);
+    }
+    let table = server.cluster.table();
+    let Some(me) = table.myself().filter(|_| table.shards > 0 && !server.is_leaving()) else {
+        return Err(CommandError::text(
+            "TRYAGAIN This node is starting, stopping, or in no cluster with slots",
+        ));
+    };
+    call.leave_worker(Departure::Trunk(Some(args.at(2).to_vec())))?;
+    (call.session.via, call.session.modes.no_evict) = (Via::Link, true);
+    call.reply().simple(&format!("OK {}", me.id));
+    Ok(())
+}
 
 /// Takes a report into the census.
 pub fn take_subscribers(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
@@ -69,7 +103,7 @@ pub fn begin(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
         return Err(CommandError::quoting(text.concat()));
     };
     if is_trunk {
-        call.leave_worker(Departure::Trunk)?;
+        call.leave_worker(Departure::Trunk(None))?;
     }
     call.session.log_in(user.clone());
     call.session.via = Via::Link;

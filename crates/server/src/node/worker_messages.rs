@@ -39,7 +39,7 @@ pub enum WorkerMessage {
     /// The reads from the storage tier that this connection waits for have ended.
     Fetched(u64),
     /// A connection that becomes a trunk on this worker.
-    Trunk(Box<Client>),
+    Trunk(Box<Client>, Option<Vec<u8>>),
     /// This connection came from another worker, or back from a long script.
     Moved(u64),
     /// A connection that was let in and served while a script held the worker up.
@@ -107,7 +107,7 @@ impl WorkerMessage {
             | Self::Overrun(token) => Some(*token),
             Self::Accepted(..)
             | Self::Attended(_)
-            | Self::Trunk(_)
+            | Self::Trunk(..)
             | Self::Sweep(..)
             | Self::LongRequestEnded
             | Self::Wake(_)
@@ -129,7 +129,7 @@ impl WorkerMessage {
             | Self::Overrun(token) => *token = new,
             Self::Accepted(..)
             | Self::Attended(_)
-            | Self::Trunk(_)
+            | Self::Trunk(..)
             | Self::Sweep(..)
             | Self::LongRequestEnded
             | Self::Wake(_)

@@ -4,8 +4,8 @@ use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
     caching, definitions, exposure, forwarding, lists, long_requests, memcached, memory, metrics,
-    modules, no_loss, persistence, regions, replication, search, settings, shards, sizing, storage,
-    turns, unevictable, upkeep, users, working_memory,
+    modules, no_loss, persistence, proxies, regions, replication, search, settings, shards, sizing,
+    storage, turns, unevictable, upkeep, users, working_memory,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -54,7 +54,7 @@ pub const SECTIONS: &[Section] = &[
     section(
         "Clients",
         Shown::Usually,
-        &[&metrics::CLIENTS, &long_requests::COUNTS, &long_requests::RUNNING],
+        &[&metrics::CLIENTS, &proxies::COUNTS, &long_requests::COUNTS, &long_requests::RUNNING],
     ),
     section(
         "Memory",
@@ -95,6 +95,7 @@ pub const SECTIONS: &[Section] = &[
         Shown::WithAll,
         &[&lists::EVICTIONS, &sizing::ESTIMATES, &shards::WARMING, &shards::RATES],
     ),
+    section("Proxies", Shown::WithAll, &[&proxies::PROXIES]),
     section("Definitions", Shown::WithAll, &[&definitions::DEFINITIONS]),
     section("Debug", Shown::Alone, &[&turns::DEBUG]),
 ];

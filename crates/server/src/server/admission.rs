@@ -9,7 +9,7 @@ use larder_commands::{Args, Command, Flags};
 use larder_engine::registry::{Entry, RegisteredCommand};
 use larder_engine::request::may_write;
 use larder_engine::restrictions::Restriction;
-use larder_net::Stream;
+use larder_net::{PeerAddr, Stream};
 
 use super::held_settings::needs_settings;
 use super::protected_mode;
@@ -67,6 +67,7 @@ impl Server {
     pub fn holds_pop(&self, session: &Session, command: &Command) -> bool {
         self.node.engine.restrictions.has(Restriction::Parting)
             && session.via == Via::Forwarding
+            && !session.is_proxied
             && session.port == PortRole::General
             && session.multi.is_none()
             && command.flags.has(Flags::BLOCKING)
@@ -85,13 +86,23 @@ impl Server {
 
     /// Whether a connection may stay: answers and drops it if not.
     pub fn admit(&self, stream: &Stream, service: Service) -> Option<Admitted> {
+        // Best effort: the connection is closed anyway.
+        self.admit_peer(stream.peer(), service, |line| drop(stream.write(line)))
+    }
+
+    pub(super) fn admit_peer(
+        &self,
+        peer: &PeerAddr,
+        service: Service,
+        refuse: impl FnOnce(&[u8]),
+    ) -> Option<Admitted> {
         if service == Service::Sentinel && self.cluster.lacks_directory() {
             return None;
         }
         let config = self.node.config();
         let unauthenticated = self.protected.load(Ordering::Relaxed);
-        let denial = protected_mode::refusal(config.protected_mode, stream.peer())
-            .filter(|_| !unauthenticated);
+        let denial =
+            protected_mode::refusal(config.protected_mode, peer).filter(|_| !unauthenticated);
         let is_denied = denial.is_some();
         let refusal = if self.has_room_for_client() {
             denial
@@ -113,8 +124,7 @@ impl Server {
                     format!("-{text}\r\n")
                 }
             };
-            // Best effort: the connection is closed anyway.
-            let _ = stream.write(line.as_bytes());
+            refuse(line.as_bytes());
             return None;
         }
         self.node.connected.open.fetch_add(1, Ordering::AcqRel);
@@ -160,11 +170,22 @@ impl Server {
 
     /// The client of a connection that may stay.
     pub fn client_of(&self, stream: Stream, admitted: Admitted, now: Millis) -> Client {
-        let Admitted { id, unauthenticated, service, refusal, has_given_up } = admitted;
         stream.set_keepalive(self.node.config().tcp_keepalive);
+        let mut client = self.client_over(Arc::new(stream), admitted, now);
+        client.connection.shows_certificate = client.connection.stream.is_tls();
+        client
+    }
+
+    pub(super) fn client_over(
+        &self,
+        stream: Arc<Stream>,
+        admitted: Admitted,
+        now: Millis,
+    ) -> Client {
+        let Admitted { id, unauthenticated, service, refusal, has_given_up } = admitted;
         // No password may be asked for any more since it was let in.
         let known = !unauthenticated || !self.protected.load(Ordering::Acquire);
-        let mut client = Client::new(stream, id, known, now);
+        let mut client = Client::over(stream, id, known, now);
         client.session.log_in(self.users.default_user());
         client.session.login.guest = refusal.map(|refusal| {
             self.node.connected.reserve.enter(id, &client.connection.stream, refusal, now)
@@ -189,12 +210,11 @@ impl Server {
                 Codec::Memcached(Box::new(MemcachedCodec::new(&self.node.config())));
         }
         client.connection.unauthenticated = unauthenticated;
-        client.connection.shows_certificate = client.connection.stream.is_tls();
         client
     }
 
-    /// The client of a new stream on a trunk, whose user and protocol version it takes. `None` if the trunk has been killed.
-    /// Streams do not count against `maxclients`: the node at the other end has admitted their clients.
+    /// The client of a new stream on a trunk; `None` if it is refused, or the trunk has been killed. Another node's streams take
+    /// the trunk's user and protocol version. They do not count against `maxclients`: the node at the other end has admitted their clients.
     pub fn client_of_stream(
         &self,
         trunk: &Client,
@@ -202,6 +222,9 @@ impl Server {
         now: Millis,
     ) -> Option<Client> {
         let parent = Some(&trunk.session).filter(|session| !session.is_closing())?;
+        if stream.trunk.proxy.is_some() {
+            return self.client_of_proxy(stream, now);
+        }
         let id = self.node.connected.next_id();
         let mut session = Session::new(id, parent.remote.clone(), true, now);
         session.log_in(parent.login.user.clone()?);

@@ -38,7 +38,7 @@ impl Clients {
         if client.session.is_gone() {
             return;
         }
-        self.connected += usize::from(!client.connection.is_some_and(Connection::is_stream));
+        self.connected += usize::from(!client.connection.is_some_and(Connection::is_node_stream));
         self.blocked += usize::from(client.is_blocked());
         if let Some(waiter) = &client.session.waiting {
             self.with_timeout += usize::from(waiter.deadline.is_some());

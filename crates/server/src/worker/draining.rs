@@ -43,7 +43,8 @@ impl Worker {
         self.queues.draining_since = goes_on.then_some(since);
         self.review_owed_replies(state, is_leaving);
         for token in tokens {
-            if state.client(token).is_some_and(|client| self.part_from(client, token, since)) {
+            let Some(client) = state.client(token) else { continue };
+            if !self.moves_instead(client, token, since) && self.part_from(client, token, since) {
                 self.close(state, token);
             }
         }
@@ -84,7 +85,7 @@ impl Worker {
     }
 
     /// Returns whether the client is to be closed now.
-    fn part_from(&mut self, client: &mut Client, token: u64, since: Millis) -> bool {
+    pub(super) fn part_from(&mut self, client: &mut Client, token: u64, since: Millis) -> bool {
         let elapsed = self.now.since(since);
         if let Some(Parting::Lingering(until)) = client.connection.forwarding.parting {
             return self.now >= until;
@@ -115,6 +116,9 @@ impl Worker {
         }
         let Client { connection, session } = client;
         if is_answered && connection.forwarding.parting.is_some() {
+            if connection.is_stream() {
+                return true;
+            }
             self.forwarder.forget(token);
             connection.stream.end_output();
             let until = session.active.saturating_add(LINGER_MS);

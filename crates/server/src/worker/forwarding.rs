@@ -149,6 +149,10 @@ impl Worker {
                 client.connection.replies.note_ending();
             }
             stats.forward_failures += self.forwarder.serve(turn!(self), client, token);
+            if let Some(request) = client.connection.replies.take_recalled() {
+                client.connection.unread(request);
+                self.queues.again.push(token);
+            }
             if has_left {
                 if !client.connection.replies.may_outlive_input() {
                     self.close(state, token);
@@ -224,7 +228,7 @@ fn backlog_max(node: &Node, forwarding: &Forwarding) -> usize {
 }
 
 /// The words of a blocked request, with what is left of its timeout.
-fn remaining_request(waiter: &Waiter, now: Millis) -> Vec<Vec<u8>> {
+pub(super) fn remaining_request(waiter: &Waiter, now: Millis) -> Vec<Vec<u8>> {
     let words: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
     let timeout = Timeout::of(waiter.entry.command.rules.forwarding, Args::new(&words));
     let mut args = waiter.args.clone();

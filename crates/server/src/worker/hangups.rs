@@ -66,6 +66,8 @@ impl Worker {
         for client in state.clients.iter_mut().filter_map(|it| it.client.as_deref_mut()) {
             if client.session.via == Via::Forwarding
                 && client.connection.flow.peer() == Peer::Present
+                // A proxy says itself which of its clients have given up.
+                && !client.connection.is_stream()
                 && client.connection.stream.has_hung_up()
             {
                 self.forwarder.give_up(client, self.now);

@@ -38,6 +38,8 @@ impl Worker {
             waiter.as_ref().filter(|it| it.entry.command.rules.undo != Undo::Nothing)
             && let Some(client) = state.client(token)
             && let Some(Multiplexed::Stream(stream)) = &client.connection.multiplexed
+            // A proxy could not repeat the request.
+            && stream.trunk.proxy.is_none()
             && let Some(ping) = stream.trunk.ping(self.now)
         {
             let (waiter, trunk) = (Arc::clone(waiter), Arc::clone(&stream.trunk));

@@ -1,4 +1,4 @@
-//! The trunks that other nodes have opened to this worker. It reads and writes their sockets, and turns what happens to a stream
+//! The trunks that other nodes and proxies have opened to this worker. It reads and writes their sockets, and turns what happens to a stream
 //! into the event that a socket would cause, so the rest of the worker serves a stream like any connection.
 
 use std::collections::BTreeMap;
@@ -65,6 +65,12 @@ impl Trunks {
         !self.is_empty() && !self.agenda.lock().is_empty()
     }
 
+    /// The open trunks of proxies.
+    pub(super) fn of_proxies(&self) -> impl Iterator<Item = &Arc<Trunk>> {
+        let open = self.by_number.values().filter(|served| served.token.is_some());
+        open.map(|served| &served.trunk).filter(|trunk| trunk.proxy.is_some())
+    }
+
     /// The client of a trunk has been released.
     pub(super) fn close(&mut self, trunk: &Trunk) {
         trunk.close();
@@ -77,12 +83,14 @@ impl Trunks {
 impl Worker {
     /// Passes on a connection that becomes a trunk. A trunk cannot follow the load as other connections do, because its streams
     /// would have to move with it, so trunks are dealt out among all workers.
-    pub(super) fn deal_trunk(&mut self, mut client: Box<Client>) {
+    pub(super) fn deal_trunk(&mut self, mut client: Box<Client>, proxy: Option<Vec<u8>>) {
         client.connection.accounted = 0;
+        // It may have come to the forwarding port, whose drain must not close it.
+        client.connection.forwarding.presence = None;
         self.server.reports.note_admitted();
         self.trunks.dealt += 1;
         let worker = (self.number + self.trunks.dealt - 1) % self.server.node.workers.len();
-        self.server.node.post(worker, WorkerMessage::Trunk(client));
+        self.server.node.post(worker, WorkerMessage::Trunk(client, proxy));
     }
 
     /// Begins to serve a trunk.
@@ -90,6 +98,7 @@ impl Worker {
         &mut self,
         state: &mut MutexGuard<'_, WorkerState>,
         mut client: Box<Client>,
+        proxy: Option<Vec<u8>>,
     ) {
         self.server.reports.note_arrived(self.number);
         self.make_counts(state);
@@ -106,8 +115,16 @@ impl Worker {
         };
         session.log_in(user);
         let (number, socket) = (session.id, Arc::clone(&connection.stream));
-        let trunk =
-            Trunk::new(number, socket, &client.take_output(), Arc::clone(&self.trunks.agenda));
+        let trunk = Trunk::new(
+            (number, proxy),
+            socket,
+            &client.take_output(),
+            Arc::clone(&self.trunks.agenda),
+        );
+        if trunk.proxy.is_some() {
+            self.server.node.connected.proxies.lock().insert(number, Arc::clone(&trunk));
+            trunk.announce(self.server.directory_for(&trunk).encode());
+        }
         client.connection.multiplexed = Some(Multiplexed::Trunk(Arc::clone(&trunk)));
         self.server.node.connected.trunks.fetch_add(1, Ordering::AcqRel);
         let (token, interest) = (state.add_client(client), Interest::Read);
@@ -153,8 +170,7 @@ impl Worker {
             if let Some(client) =
                 parent.and_then(|it| self.server.client_of_stream(it, stream, self.now))
             {
-                let token = state.add_client(Box::new(client));
-                self.take_over(state, token);
+                self.add_admitted(state, Box::new(client));
             }
         }
         while let Some(readiness) = trunk.poll() {
@@ -163,7 +179,8 @@ impl Worker {
     }
 
     fn on_readiness(&mut self, state: &mut MutexGuard<'_, WorkerState>, readiness: Readiness) {
-        let Readiness { token, has_input, has_ended, has_room, is_cancelled, unblock } = readiness;
+        let Readiness { token, has_input, has_ended, has_room, is_cancelled, unblock, wish } =
+            readiness;
         // A client that runs a slow script is watched again when it returns.
         let Some(client) = state.client(token) else {
             if has_ended || is_cancelled {
@@ -173,6 +190,9 @@ impl Worker {
         };
         if is_cancelled {
             return self.close(state, token);
+        }
+        if let Some(step) = wish {
+            self.proxied.ask(token, step, self.now);
         }
         if let Some(how) = unblock {
             end_wait(&self.server, client, how);
@@ -199,6 +219,8 @@ impl Worker {
         let trunks = &mut self.trunks;
         if state.with_tokens().any(|(_, client)| owes(client))
             || !trunks.held_pops.is_empty()
+            // A proxy closes its trunk when it has moved its clients, and has no new one on the way.
+            || trunks.of_proxies().any(|trunk| trunk.pings(|it| it.is_heard(self.now)))
             || trunks.by_number.values().any(|served| served.trunk.has_unsent())
         {
             trunks.owed_at = Some(self.now);

@@ -459,6 +459,8 @@ impl Channel {
             | Frame::Pong
             | Frame::AnswersPings
             | Frame::OffersSequence
+            | Frame::Move(_)
+            | Frame::Directory
             | Frame::GivenUp => {
                 return Err(TrunkError("a frame is out of place").into());
             }

@@ -1,0 +1,173 @@
+//! The clients that come through a proxy: their admission, the tickets with which they move, and what proxies learn of the cluster.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use larder_base::address::Address;
+use larder_base::time::Millis;
+use larder_cluster::bus::ClusterSecret;
+use larder_cluster::replication::Offset;
+use larder_cluster::routing::{ClusterState, DownReason, RoutingNode};
+use larder_forward::ticket::Ticket;
+use larder_forward::trunk::proxied::{Directory, Member, Opening, Standing};
+use larder_forward::written::Written;
+use larder_net::PeerAddr;
+use larder_protocol::reply::Version;
+use larder_store::DbIndex;
+
+use super::Server;
+use super::drain::course::Scope;
+use crate::client::connection::{Client, Service};
+use crate::client::session::Session;
+use crate::client::trunk::{Multiplexed, Trunk, TrunkStream};
+use crate::system::log::verbose;
+
+impl Server {
+    /// Whether proxies must take their clients elsewhere.
+    pub fn is_leaving(&self) -> bool {
+        self.shutdown.drain.orders().closed_ports == Scope::All
+    }
+
+    /// The cluster as this node sees it, with the addresses that a client at the other end of the trunk would get.
+    pub fn directory_for(&self, trunk: &Trunk) -> Directory {
+        let (table, socket) = (self.cluster.table(), &trunk.socket);
+        let me = table.myself();
+        let standing = match table.state {
+            _ if self.is_leaving() => Standing::Leaving,
+            ClusterState::Ok if !table.own_slots.is_empty() => Standing::Owner,
+            ClusterState::Ok if me.is_some_and(|it| it.serves_copy) => Standing::Copy,
+            ClusterState::Ok => Standing::Relay,
+            ClusterState::Down(DownReason::SlotsUncovered) => Standing::Uncovered,
+            ClusterState::Down(_) => Standing::Doubtful,
+        };
+        let member = |node: &Arc<RoutingNode>| {
+            let endpoint =
+                if socket.peer().is_ipv6() { &node.endpoint_ipv6 } else { &node.endpoint };
+            let host = endpoint.as_deref().filter(|it| !matches!(*it, "" | "?"));
+            let port = node.client_ports.choose(socket.is_tls());
+            let address = Address::new(host.unwrap_or(&node.host), port);
+            Member { id: node.id, address, is_failed: node.is_failed }
+        };
+        Directory {
+            standing,
+            zone: me.map(|it| it.zone.clone()).unwrap_or_default(),
+            shard: me.and_then(|it| it.shard),
+            members: table.nodes.iter().map(member).collect(),
+        }
+    }
+
+    /// Admits a proxy's stream like a new connection. It inherits neither the login nor the certificate of the trunk.
+    pub(super) fn client_of_proxy(&self, stream: TrunkStream, now: Millis) -> Option<Client> {
+        let opening = Opening::decode(&stream.take_opening()).ok()?;
+        let socket = Arc::clone(&stream.trunk.socket);
+        let service = if opening.is_reader { Service::Reader } else { Service::Forwarding };
+        let admitted = self.admit_peer(socket.peer(), service, |line| drop(stream.write(line)))?;
+        let mut client = self.client_over(socket, admitted, now);
+        let Client { connection, session } = &mut client;
+        if let PeerAddr::Tcp(address) = &mut session.remote.address {
+            address.set_port(opening.port);
+        }
+        session.is_proxied = true;
+        connection.multiplexed = Some(Multiplexed::Stream(stream));
+        // Only a shutdown drains it. After a demotion, the proxy decides.
+        connection.forwarding.presence = Some(self.shutdown.drain.presence());
+        if !opening.ticket.is_empty()
+            && let Err(reason) = self.resume(session, &opening.ticket, now)
+        {
+            verbose(&format!(
+                "The client at {} cannot move here: {reason}",
+                session.remote.address
+            ));
+            self.abandon(admitted);
+            return None;
+        }
+        Some(client)
+    }
+
+    /// The signed state of a session; `None` if it cannot be signed.
+    pub fn ticket_for(&self, session: &Session, now: Millis) -> Option<Vec<u8>> {
+        let (table, part, modes) = (self.cluster.table(), &session.replication, &session.modes);
+        let me = table.myself()?;
+        let needs_login =
+            session.username() != larder_acl::DEFAULT || self.protected.load(Ordering::Acquire);
+        let is_resp3 = session.version == Version::Resp3;
+        let origin = (me.id, !table.own_slots.is_empty());
+        let history = self.replication.state().history.id;
+        let ticket = Ticket {
+            issued: now,
+            user: (session.login.authenticated && needs_login).then(|| session.username().to_vec()),
+            db: session.db.0,
+            switches: [is_resp3, modes.no_touch, modes.no_evict, modes.reads_here, modes.redirects],
+            names: [&session.name, &session.lib.0, &session.lib.1].map(Vec::clone),
+            origin: me.id,
+            shard: me.shard,
+            last_write: part.last_write(history),
+            unconfirmed: part.written.export(part.last_write_end, origin, &self.cluster.losses),
+        };
+        ticket.seal(self.ticket_secret().as_ref())
+    }
+
+    fn ticket_secret(&self) -> Option<ClusterSecret> {
+        ClusterSecret::new(self.node.config().cluster_secret.reveal()).or_else(|| {
+            let stored = self.held_settings().state().stored.secret.clone()?;
+            ClusterSecret::new(str::from_utf8(stored.reveal()).ok()?)
+        })
+    }
+
+    fn resume(&self, session: &mut Session, ticket: &[u8], now: Millis) -> Result<(), String> {
+        let ticket = Ticket::open(ticket, self.ticket_secret().as_ref(), now)
+            .map_err(|invalid| invalid.to_string())?;
+        if usize::from(ticket.db) >= self.node.engine.keyspace.databases() {
+            return Err("this node lacks its database".to_owned());
+        }
+        self.resume_writes(session, &ticket)?;
+        match &ticket.user {
+            Some(name) => {
+                let user = self.users.all().find(name).filter(|user| user.is_enabled()).cloned();
+                session.log_in(user.ok_or("its user does not exist here, or is disabled")?);
+                session.login.authenticated = true;
+            }
+            None => session.login.cleared = None,
+        }
+        let (modes, is_resp3) = (&mut session.modes, ticket.switches[0]);
+        [_, modes.no_touch, modes.no_evict, modes.reads_here, modes.redirects] = ticket.switches;
+        [session.name, session.lib.0, session.lib.1] = ticket.names;
+        session.version = if is_resp3 { Version::Resp3 } else { Version::Resp2 };
+        session.db = DbIndex(ticket.db);
+        Ok(())
+    }
+
+    /// Takes over what WAIT must know. The primary of the same shard refuses a client whose last write it lacks, because a lone
+    /// server that loses writes also loses its connections.
+    fn resume_writes(&self, session: &mut Session, ticket: &Ticket) -> Result<(), &'static str> {
+        let (table, end) = (self.cluster.table(), self.node.engine.journal.end());
+        let me = table.myself().ok_or("this node is starting")?;
+        let is_same_shard =
+            me.id == ticket.origin || me.shard.is_some() && me.shard == ticket.shard;
+        let last = ticket.last_write.filter(|_| is_same_shard);
+        let is_owner = !table.own_slots.is_empty();
+        let history = self.replication.state().history;
+        if is_owner && last.is_some_and(|last| !history.can_continue(last, Offset(0), end)) {
+            return Err("a failover has lost its last write");
+        }
+        let mut others = ticket.unconfirmed.clone();
+        let has_written_here = is_owner && others.nodes.contains(&me.id);
+        let is_inherited = last.is_some() && others.nodes.contains(&ticket.origin);
+        others
+            .nodes
+            .retain(|id| !(*id == me.id && is_owner || *id == ticket.origin && is_inherited));
+        let leads = |id| table.node(id).is_some_and(|it| !it.is_replica && !it.is_failed);
+        others.may_be_lost |= !others.nodes.iter().copied().all(leads);
+
+        let part = &mut session.replication;
+        let inherited = last.map_or(Offset(0), |it| it.offset);
+        part.last_write_end = if has_written_here { end } else { inherited };
+        let settled = if has_written_here || is_inherited { Offset(0) } else { inherited };
+        part.written = Written::import(others, settled, &self.cluster.losses);
+        if let Some(last) = last.filter(|_| !is_owner) {
+            // A replica may only be behind, so the primary to which the client moves next decides.
+            part.note_demotion(last.id);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,188 @@
+//! Keeps a worker's proxies informed of the cluster, and stops the streams that are to move. A stream stops only between two
+//! requests and after its last reply, so no request runs twice.
+
+use std::collections::BTreeMap;
+
+use larder_base::time::Millis;
+use larder_forward::trunk::Step;
+use larder_forward::trunk::proxied::UNRUN_BYTES_MAX;
+use larder_protocol::encode_command;
+use parking_lot::MutexGuard;
+
+use super::Worker;
+use super::forwarding::remaining_request;
+use crate::client::connection::Client;
+use crate::client::flow::{Peer, Wait};
+use crate::client::session::{ReplyMode, Session};
+use crate::node::client_slots::WorkerState;
+use crate::server::drain::drain_ms_max;
+
+/// A stream that has not come to rest by then goes on here, until its proxy asks again.
+const ATTEMPT_MS_MAX: i64 = 1000;
+
+/// A worker's dealings with proxies.
+#[derive(Default)]
+pub(super) struct Proxied {
+    /// The version of the routing table that they know, and whether they know that this node is leaving.
+    announced: (u64, bool),
+    /// The clients that are to move, with the proxy's wish and its time.
+    moving: BTreeMap<u64, (Step, Millis)>,
+}
+
+impl Proxied {
+    pub(super) fn ask(&mut self, token: u64, wish: Step, now: Millis) {
+        self.moving.entry(token).or_insert((wish, now));
+    }
+}
+
+/// The result of one look at a client that is to move.
+enum Progress {
+    /// Its stream is stopped or it must be closed.
+    Leaves,
+    Pending,
+    Stays,
+}
+
+impl Worker {
+    /// The replies of this turn have been written.
+    pub(super) fn review_proxies(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
+        let current = (self.server.cluster.table().version, self.server.is_leaving());
+        if std::mem::replace(&mut self.proxied.announced, current) != current {
+            for trunk in self.trunks.of_proxies() {
+                trunk.announce(self.server.directory_for(trunk).encode());
+            }
+        }
+        if self.proxied.moving.is_empty() {
+            return;
+        }
+        for (token, (wish, since)) in std::mem::take(&mut self.proxied.moving) {
+            let Some(client) = state.client(token) else { continue };
+            match self.advance_move(client, token, wish, since) {
+                Progress::Leaves => self.close(state, token),
+                Progress::Pending => self.proxied.ask(token, wish, since),
+                Progress::Stays => {
+                    client.connection.proxied().into_iter().for_each(|it| it.pause(false))
+                }
+            }
+        }
+    }
+
+    /// Whether a client of a node that is leaving still gets time to move.
+    pub(super) fn moves_instead(&mut self, client: &Client, token: u64, since: Millis) -> bool {
+        let moves = client.session.is_proxied
+            && client.connection.forwarding.parting.is_none()
+            && !self.listens(&client.session)
+            && self.now.since(since) < drain_ms_max(&self.server.node.config()) / 2;
+        if moves {
+            self.proxied.ask(token, Step::Ask, self.now);
+        }
+        moves
+    }
+
+    /// Whether a client would miss messages or invalidations in a move, and could not know it.
+    fn listens(&self, session: &Session) -> bool {
+        session.subscription_count() > 0
+            || session.tracker.is_some()
+            || session.modes.monitor
+            || self.server.node.engine.tracking.is_target(session.id)
+    }
+
+    fn advance_move(
+        &mut self,
+        client: &mut Client,
+        token: u64,
+        wish: Step,
+        since: Millis,
+    ) -> Progress {
+        if self.listens(&client.session) {
+            return match wish {
+                Step::Insist if self.part_from(client, token, since) => Progress::Leaves,
+                Step::Insist => Progress::Pending,
+                _ => Progress::Stays,
+            };
+        }
+        let Client { connection, session } = &*client;
+        if session.is_closing()
+            || connection.flow.peer() != Peer::Present
+            || self.now.since(since).abs() >= ATTEMPT_MS_MAX
+        {
+            return Progress::Stays;
+        }
+        // A client may need further input to come to rest, and may read only after it has sent all of that.
+        let room = UNRUN_BYTES_MAX.checked_sub(connection.unrun_len());
+        let is_settling = has_portable_state(session)
+            && (session.unsent() == 0 || connection.flow.awaits_commit())
+            && (room.is_some() || connection.is_held());
+        connection.proxied().into_iter().for_each(|stream| stream.pause(is_settling));
+        let Some(room) = room.filter(|_| is_settling && is_between_requests(client)) else {
+            return Progress::Pending;
+        };
+        if !client.connection.replies.is_empty() {
+            if client.connection.replies.recall(room, self.now) {
+                self.forwarder.touch(token);
+            }
+            return Progress::Pending;
+        }
+        let Some(ticket) = self.server.ticket_for(&client.session, self.now) else {
+            // It has a login and the cluster has no secret, or its names are huge.
+            return if wish == Step::Insist { Progress::Leaves } else { Progress::Stays };
+        };
+        let Some(blocked) = self.take_blocked_request(client, token, room) else {
+            return Progress::Pending;
+        };
+        client.connection.unread(blocked);
+        let unrun = std::mem::take(&mut client.connection.input).into_bytes();
+        let Some(stream) = client.connection.proxied() else {
+            unreachable!("only a proxy's stream is asked to move")
+        };
+        stream.stop(ticket, unrun);
+        Progress::Leaves
+    }
+
+    /// Ends the client's wait for keys, and returns the request that goes on with it, or no bytes if it does not wait. `None` if
+    /// the wait cannot move, or has just been served.
+    fn take_blocked_request(
+        &mut self,
+        client: &mut Client,
+        token: u64,
+        room: usize,
+    ) -> Option<Vec<u8>> {
+        let mut request = Vec::new();
+        if let Some(waiter) = &client.session.waiting {
+            let is_heard = !waiter.unheard.load(std::sync::atomic::Ordering::Relaxed);
+            encode_command(&mut request, &remaining_request(waiter, self.now));
+            if waiter.keys.is_empty() || !is_heard || request.len() > room || !waiter.end() {
+                return None;
+            }
+            self.server.node.engine.blocked.remove(waiter);
+            self.timers.cancel(waiter, token);
+            client.session.waiting = None;
+        }
+        Some(request)
+    }
+}
+
+/// Whether a ticket can hold all that the session's next request may depend on.
+fn has_portable_state(session: &Session) -> bool {
+    let modes = &session.modes;
+    session.multi.is_none()
+        && session.watches.changed.is_none()
+        && !session.watches.is_remote
+        && modes.reply_mode == ReplyMode::On
+        && !modes.asking
+        && !modes.owes_script_flush
+        && modes.operator.is_none()
+}
+
+/// Whether all replies that this node has made are sent, and no request has run in part.
+fn is_between_requests(Client { connection, session }: &Client) -> bool {
+    let has_not_begun = |wait| matches!(wait, Wait::Pause | Wait::Rate | Wait::Forwarded);
+    session.unsent() == 0
+        && !session.delivery.overflown
+        && session.running.unfinished.is_none()
+        && connection.forwarding.watch.is_none()
+        && connection.answered == 0
+        && !connection.flow.is_running()
+        && !connection.flow.awaits_commit()
+        && connection.flow.held_by().is_none_or(has_not_begun)
+}
