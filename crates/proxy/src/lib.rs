@@ -1,0 +1,144 @@
+//! The proxy as a state machine. It understands no command: each client is a stream on a trunk to a node, which serves it like a
+//! connection of its own. It must never know sockets or the clock.
+//!
+//! The runtime reports what has happened to its sockets, and carries out the [`Action`]s. The proxy keeps no copy of what it has sent,
+//! so only a node can let a stream go on elsewhere, by returning the bytes that have not run.
+
+mod clients;
+mod nodes;
+mod placement;
+#[cfg(test)]
+mod simulation;
+mod trunks;
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+
+use larder_base::address::Address;
+use larder_base::time::Millis;
+use larder_cluster::NodeId;
+use rustc_hash::FxBuildHasher;
+
+use self::clients::Client;
+pub use self::nodes::Failure;
+use self::nodes::Nodes;
+use self::trunks::Trunk;
+
+/// The runtime calls [`Proxy::tick`] so often.
+pub const TICK_MS: i64 = 250;
+
+/// The number of a client. None is used twice.
+pub type ClientId = u64;
+/// The number of a trunk. None is used twice.
+pub type TrunkId = u64;
+
+/// A map for such numbers. They are not chosen by a peer, so a weak hash is safe.
+pub type ByNumber<V> = HashMap<u64, V, FxBuildHasher>;
+
+/// What the operator has chosen.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// The nodes that were named.
+    pub seeds: Vec<Address>,
+    /// The zone whose nodes the readers prefer, or nothing.
+    pub zone: String,
+    /// The bytes that all clients together may hold.
+    pub memory_max: usize,
+}
+
+/// What the runtime must do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// The client has [room](Proxy::room) again.
+    Read(ClientId),
+    /// It has [output](Proxy::output).
+    Write(ClientId),
+    /// It is forgotten.
+    Close(ClientId),
+    /// Open a trunk, and report the result to [`Proxy::connected`] or [`Proxy::failed`].
+    Dial(Address),
+    /// The trunk is forgotten.
+    HangUp(TrunkId),
+    /// The cluster has these nodes now. They are the `known` ones at the next start.
+    Remember(BTreeMap<NodeId, Address>),
+    /// A line for the log.
+    Notice(String),
+    /// A line for the log about a fault.
+    Warning(String),
+}
+
+/// The clients and trunks of one event loop.
+pub struct Proxy {
+    settings: Settings,
+    nodes: Nodes,
+    trunks: BTreeMap<TrunkId, Trunk>,
+    clients: ByNumber<Client>,
+    /// The clients without a stream, the oldest first. Some may have gone.
+    waiting: VecDeque<ClientId>,
+    /// The trunks that have got output.
+    unflushed: Vec<TrunkId>,
+    actions: VecDeque<Action>,
+    /// The last number that a client, a stream or a trunk has got.
+    last_id: u64,
+    /// The sum of what the clients hold.
+    held_bytes: usize,
+    /// Until then, clients move from the fuller primaries to a new one.
+    spreads_until: Millis,
+    is_draining: bool,
+    now: Millis,
+}
+
+impl Proxy {
+    /// A proxy that also tries the nodes which it has `known` before.
+    pub fn new(settings: Settings, known: BTreeMap<NodeId, Address>, now: Millis) -> Proxy {
+        Proxy {
+            nodes: Nodes::new(&settings.seeds, known),
+            settings,
+            trunks: BTreeMap::new(),
+            clients: ByNumber::default(),
+            waiting: VecDeque::new(),
+            unflushed: Vec::new(),
+            actions: VecDeque::new(),
+            last_id: 0,
+            held_bytes: 0,
+            spreads_until: now,
+            is_draining: false,
+            now,
+        }
+    }
+
+    /// What is reported from here on happens at this time, which never goes back.
+    pub fn set_time(&mut self, now: Millis) {
+        self.now = now;
+    }
+
+    /// Does what depends on time. Call it after the sockets were read, so that a pause of this process blames no node.
+    pub fn tick(&mut self) {
+        self.review_trunks();
+        self.dial();
+        self.place_waiting();
+        self.review_places();
+        self.review_clients();
+    }
+
+    /// The next thing to do.
+    pub fn next_action(&mut self) -> Option<Action> {
+        self.actions.pop_front()
+    }
+
+    /// Closes each client once all its requests that have run are answered. It can safely repeat the others.
+    pub fn drain(&mut self) {
+        self.is_draining = true;
+        self.place_waiting();
+        self.review_places();
+    }
+
+    /// The number of clients.
+    pub fn client_count(&self) -> usize {
+        self.clients.len()
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+}

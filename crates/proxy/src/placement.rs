@@ -1,0 +1,145 @@
+//! Which node gets a client, and when a client moves to a better one.
+
+use larder_base::address::Address;
+use larder_base::time::Millis;
+use larder_cluster::NodeId;
+use larder_forward::trunk::proxied::Standing;
+use larder_forward::trunk::{STREAMS_MAX, Step};
+
+use crate::clients::{Client, Place, Stream};
+use crate::trunks::Trunk;
+use crate::{Action, ClientId, Proxy, TrunkId};
+
+/// A client waits so long for a node. A ticket is valid for longer.
+const WAIT_MS_MAX: i64 = 6000;
+const NO_NODE: &[u8] =
+    b"-CLUSTERDOWN The proxy reaches no node of the cluster. Its log says why\r\n";
+/// The news of a demotion and of the promotion arrive on different trunks.
+const SETTLED_MS: i64 = 100;
+/// A stream that could not move is asked again after this time.
+const ASK_AGAIN_MS: i64 = 2000;
+/// The clients are balanced for so long after a primary has appeared. Otherwise they keep their IDs.
+const SPREAD_MS: i64 = 5000;
+
+/// How well a node suits a client. The best comes first.
+type Rank = (Standing, bool);
+
+impl Proxy {
+    /// `None` if the trunk must get no stream.
+    fn rank(&self, trunk: &Trunk, is_reader: bool) -> Option<Rank> {
+        let directory = trunk.directory.as_ref().filter(|it| it.standing != Standing::Leaving)?;
+        if trunk.is_silent(self.now) || self.is_declared_failed(trunk) {
+            return None;
+        }
+        let is_remote = !self.settings.zone.is_empty() && directory.zone != self.settings.zone;
+        Some(match directory.standing {
+            Standing::Owner | Standing::Copy if is_reader => (Standing::Copy, is_remote),
+            Standing::Copy => (Standing::Relay, false),
+            standing => (standing, false),
+        })
+    }
+
+    fn choose(&self, is_reader: bool, home: Option<NodeId>) -> Option<(Rank, TrunkId)> {
+        let open = self.trunks.iter().filter(|(_, trunk)| trunk.streams.len() < STREAMS_MAX);
+        let ranked = open.filter_map(|(id, trunk)| {
+            let is_abroad = home.is_some() && trunk.directory.as_ref()?.shard != home;
+            Some((self.rank(trunk, is_reader)?, is_abroad, trunk.streams.len(), *id))
+        });
+        ranked.min().map(|(rank, .., id)| (rank, id))
+    }
+
+    /// Gives a waiting client a node, or lets it wait on, or gives it up.
+    pub(crate) fn place(&mut self, id: ClientId) {
+        let Some(client @ Client { place: Place::Waiting { since, home }, .. }) =
+            self.clients.get(&id)
+        else {
+            return;
+        };
+        match self.choose(client.opening.is_reader, *home) {
+            _ if self.is_draining => self.end_stream(id),
+            Some((_, trunk)) => self.open(id, trunk),
+            None if self.now.since(*since) < WAIT_MS_MAX => self.waiting.push_back(id),
+            None => {
+                if client.has_requests() {
+                    self.add_output(id, NO_NODE);
+                }
+                self.end_stream(id);
+            }
+        }
+    }
+
+    pub(crate) fn place_waiting(&mut self) {
+        std::mem::take(&mut self.waiting).into_iter().for_each(|id| self.place(id));
+    }
+
+    pub(crate) fn note_standing(&mut self, address: &Address, standing: Standing) {
+        let text = match standing {
+            Standing::Owner => "is a primary",
+            Standing::Copy => "is a replica",
+            Standing::Relay => "forwards all requests",
+            Standing::Uncovered => "refuses requests, because some slots have no primary",
+            Standing::Doubtful => "is not confirmed by the majority",
+            Standing::Leaving => "is leaving",
+        };
+        self.actions.push_back(Action::Notice(format!("The node {address} {text}.")));
+        if standing == Standing::Owner {
+            self.spreads_until = self.now.saturating_add(SPREAD_MS);
+        }
+    }
+
+    /// Asks for the streams that have a better place.
+    pub(crate) fn review_places(&mut self) {
+        let mut wishes = Vec::new();
+        for is_reader in [false, true] {
+            let best = self.choose(is_reader, None).map(|(rank, _)| rank);
+            for trunk in self.trunks.values().filter(|it| !it.is_silent(self.now)) {
+                let is_leaving = trunk.standing() == Some(Standing::Leaving);
+                let is_worse = self.now.since(trunk.changed_at) >= SETTLED_MS
+                    && best.is_some_and(|best| self.rank(trunk, is_reader) > Some(best));
+                if !(self.is_draining || is_worse || is_leaving && best.is_some()) {
+                    continue;
+                }
+                // Listeners learn of a failover by the end of their connection.
+                let has_successor = best.is_some_and(|(standing, _)| standing == Standing::Owner);
+                wishes.extend(self.askable(trunk, is_reader).map(|(id, stream)| {
+                    let insists = self.is_draining || stream.began_on_owner && has_successor;
+                    (id, if insists { Step::Insist } else { Step::Ask })
+                }));
+            }
+        }
+        wishes.into_iter().for_each(|(id, step)| self.ask(id, step, false));
+        if self.now < self.spreads_until {
+            self.spread();
+        }
+    }
+
+    /// Moves clients away from the primaries that have clearly more than their share.
+    fn spread(&mut self) {
+        let is_primary = |it: &&Trunk| self.rank(it, false) == Some((Standing::Owner, false));
+        let primaries: Vec<&Trunk> = self.trunks.values().filter(is_primary).collect();
+        let total: usize = primaries.iter().map(|it| it.streams.len()).sum();
+        let share = total.div_ceil(primaries.len().max(1));
+        let crowded = primaries.into_iter().filter(|it| it.streams.len() > share + share / 4 + 1);
+        let surplus = crowded.flat_map(|it| self.askable(it, false).take(it.streams.len() - share));
+        for id in surplus.map(|(id, _)| id).collect::<Vec<_>>() {
+            self.ask(id, Step::Ask, true);
+        }
+    }
+
+    /// The clients of one kind on a trunk that were not asked to move lately.
+    fn askable<'p>(
+        &'p self,
+        trunk: &'p Trunk,
+        is_reader: bool,
+    ) -> impl Iterator<Item = (ClientId, &'p Stream)> {
+        let is_old = |at: Millis| self.now.since(at) >= ASK_AGAIN_MS;
+        trunk.streams.values().filter_map(move |id| match self.clients.get(id)? {
+            Client { place: Place::On(stream), opening, .. }
+                if opening.is_reader == is_reader && stream.asked_at.is_none_or(is_old) =>
+            {
+                Some((*id, stream))
+            }
+            _ => None,
+        })
+    }
+}
