@@ -25,6 +25,7 @@ mod module_types;
 pub mod operation;
 pub mod plan;
 mod pool;
+mod proxies;
 pub mod regions;
 pub mod replies;
 mod report;

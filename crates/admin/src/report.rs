@@ -21,6 +21,7 @@ struct Report<'a> {
     findings: Vec<FindingReport>,
     nodes: Vec<NodeReport<'a>>,
     moves: Vec<MoveReport<'a>>,
+    proxies: BTreeMap<&'a str, u64>,
 }
 
 #[derive(Serialize)]
@@ -83,6 +84,7 @@ impl Serialize for Survey {
             findings: layout.findings().into_iter().map(finding).collect(),
             nodes: layout.nodes.iter().map(|member| node(self, member)).collect(),
             moves: moves.collect(),
+            proxies: self.proxies(),
         }
         .serialize(serializer)
     }

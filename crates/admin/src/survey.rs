@@ -28,6 +28,8 @@ pub struct Survey {
 pub struct NodeState {
     /// The default sections of INFO; `None` if the node did not answer.
     pub info: Option<Info>,
+    /// The clients of each proxy, once [`crate::Pool::list_proxies`] has asked.
+    pub proxies: BTreeMap<String, u64>,
     /// Why it did not answer.
     pub error: Option<String>,
     /// It runs, and refuses the login or the questions for good.

@@ -8,8 +8,8 @@ use clap::{CommandFactory, Parser};
 
 use crate::{address, complain};
 use crate::{
-    check, cli, cluster, discard_aof, finish, geo, import, init, keys, manual, memcached, tls_init,
-    top, up,
+    check, cli, cluster, discard_aof, finish, geo, import, init, keys, manual, memcached, proxy,
+    tls_init, top, up,
 };
 
 const HELP: &str = "{usage-heading} {usage}\n\n{about-with-newline}\n{all-args}{after-help}";
@@ -30,6 +30,8 @@ enum Command {
     Init(init::Arguments),
     /// Create, inspect and operate a cluster
     Cluster(cluster::Arguments),
+    /// Carry the connections of this machine's applications to a cluster
+    Proxy(Box<proxy::Arguments>),
     /// Run a cache that takes memcached's flags and speaks its protocols
     Memcached(Box<memcached::Arguments>),
     /// Join servers or clusters into active-active regions, and watch their links
@@ -74,7 +76,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     let tree = tree();
     let subcommand = tree.find_subcommand(name)?;
     if let Some(first) = rest.first_mut().filter(|first| *first == "help")
-        && matches!(name, "up" | "down" | "init" | "top" | "keys" | "tls-init")
+        && matches!(name, "up" | "down" | "init" | "proxy" | "top" | "keys" | "tls-init")
     {
         *first = "--help".into();
     }
@@ -124,6 +126,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
         Command::Down(arguments) => finish(up::down(&arguments)),
         Command::Memcached(arguments) => memcached::run(*arguments, args.get(1..)?),
         Command::Init(arguments) => finish(init::run(&arguments)),
+        Command::Proxy(arguments) => finish(proxy::run(&arguments)),
         Command::Geo(arguments) => geo::run(&arguments),
         Command::Cli(arguments) => cli::run(&arguments),
         Command::Cluster(arguments) => cluster::run(&arguments),

@@ -60,6 +60,8 @@ fn plan(arguments: &Arguments, old: Option<&State>) -> Result<Changes, String> {
 
 /// Only a new profile gets new secrets, because a running cluster would not know them.
 fn secrets(changes: &mut Changes, is_new: bool) -> Result<Secrets, String> {
+    // The proxies of a cluster that has no such user log in as the applications do.
+    let lacks_proxy = !is_new && changes.profile.password(render::PROXY_USER)?.is_none();
     let mut secret = |name: &str| {
         if !is_new {
             return changes.profile.secret(name)?.ok_or_else(|| changes.missing(name));
@@ -67,7 +69,8 @@ fn secrets(changes: &mut Changes, is_new: bool) -> Result<Secrets, String> {
         profile::random_secret().inspect(|it| changes.put(name, format!("{it}\n"), PRIVATE))
     };
     let mut passwords = BTreeMap::new();
-    for (user, _) in render::users() {
+    for (user, _) in render::users().filter(|(user, _)| !lacks_proxy || *user != render::PROXY_USER)
+    {
         passwords.insert(user, secret(&profile::password_file(user))?);
     }
     Ok(Secrets { passwords, cluster: secret("cluster-secret")? })
@@ -124,7 +127,7 @@ fn report(arguments: &Arguments, old: Option<&State>, changes: &Changes) -> Stri
             "Then bring the cluster into shape:\n    larder cluster apply --profile {folder}"
         ));
         parts.push(format!(
-            "Applications get the URL, the CA and their zone's HAProxy file in {folder}/application. Prometheus gets {folder}/monitoring."
+            "Each application's machine runs `larder proxy` with a copy of {folder}/proxy, and its URL is in {folder}/application/proxy-url. Prometheus gets {folder}/monitoring."
         ));
     }
     parts.extend(arguments.rotate_ca.map(|step| match step {

@@ -86,18 +86,30 @@ impl Login {
     /// # Errors
     /// A profile cannot be read.
     pub fn only_profiles(&self) -> Result<Vec<Profile>, String> {
-        let texts = [&self.user, &self.pass, &self.sni, &self.key_pass];
-        let has_others = texts.into_iter().any(Option::is_some)
-            || [&self.cacert, &self.cert, &self.key].into_iter().any(Option::is_some)
-            || [self.askpass, self.verify_hostname, self.insecure, self.login_url.is_some()]
-                .contains(&true);
         match () {
-            () if has_others => Ok(Vec::new()),
+            () if self.has_part_of_login() => Ok(Vec::new()),
             () if self.profile.is_empty() => Ok(Vec::from_iter(Profile::find(None)?)),
             () => {
                 self.profile.iter().filter_map(|it| Profile::find(Some(it)).transpose()).collect()
             }
         }
+    }
+
+    fn has_part_of_login(&self) -> bool {
+        [&self.user, &self.pass, &self.sni, &self.key_pass].into_iter().any(Option::is_some)
+            || [&self.cacert, &self.cert, &self.key].into_iter().any(Option::is_some)
+            || [self.askpass, self.verify_hostname, self.insecure, self.login_url.is_some()]
+                .contains(&true)
+    }
+
+    /// Whether any of the options was given.
+    pub fn is_given(&self) -> bool {
+        self.has_part_of_login() || self.tls || !self.profile.is_empty()
+    }
+
+    /// These options beside the URL of an argument that the subcommand reads itself.
+    pub fn with_url(&self, login_url: Option<Endpoint>) -> Login {
+        Login { login_url, ..self.clone() }
     }
 
     /// Finds the password, reads the certificates, and hides the secrets from `ps`. Options override a URL, a URL overrides

@@ -27,6 +27,7 @@ mod password_file;
 #[cfg(target_os = "linux")]
 mod pieces;
 mod profile;
+mod proxy;
 mod recommended;
 mod tls_init;
 mod top;

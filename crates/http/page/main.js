@@ -9,6 +9,7 @@ import { charts } from "./panels/charts.js";
 import { bigKeys, hotKeys } from "./panels/keys.js";
 import { noLoss } from "./panels/no_loss.js";
 import { prefixes } from "./panels/prefixes.js";
+import { proxies } from "./panels/proxies.js";
 import { regions } from "./panels/regions.js";
 import { kept } from "./panels/kept.js";
 import { sizing } from "./panels/sizing.js";
@@ -24,7 +25,7 @@ import { shardsOf } from "./shards.js";
 /** @import { Panel, Status, View } from "./types" */
 
 /** @type {Panel[]} */
-const PANELS = [verdict, charts, zones, timeline, noLoss, regions, storage, users, slots, kept, sizing, prefixes, hotKeys, bigKeys, browser, slowCommands];
+const PANELS = [verdict, charts, zones, timeline, noLoss, proxies, regions, storage, users, slots, kept, sizing, prefixes, hotKeys, bigKeys, browser, slowCommands];
 
 const INTERVAL_MS = 2000;
 const HIDDEN_INTERVAL_MS = 15_000;

@@ -42,6 +42,7 @@ export interface Survey {
   findings: { kind: string; verdict: Verdict; text: string }[];
   nodes: ClusterNode[];
   moves: { slots: [number, number][]; from: string; to: string; atomic: boolean }[];
+  proxies: Record<string, number>;
 }
 
 export interface Key {

@@ -28,6 +28,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "panels/keys.js": SCRIPT,
     "panels/no_loss.js": SCRIPT,
     "panels/prefixes.js": SCRIPT,
+    "panels/proxies.js": SCRIPT,
     "panels/regions.js": SCRIPT,
     "panels/sizing.js": SCRIPT,
     "panels/slots.js": SCRIPT,

@@ -137,6 +137,7 @@ fn survey_all(
         // The survey starts from another node while this one does not answer clients.
         survey.seed = host.id().filter(|id| survey.states.contains_key(id)).unwrap_or(survey.seed);
         pool.compare(&mut survey, &|command| viewer.may_run(command));
+        pool.list_proxies(&mut survey);
         if viewer.may_run(&["KEYSTATS"]) {
             pool.name_hot_slots(&mut survey);
         }

@@ -132,7 +132,11 @@ impl Connection {
         Connection::begin(stream.map(|it| Connection::over(it, address, timeout)), address, access)
     }
 
-    fn begin(
+    /// Starts TLS and logs in on a connection that was just made.
+    ///
+    /// # Errors
+    /// As [`Connection::open`].
+    pub fn begin(
         connected: io::Result<Connection>,
         address: &Address,
         access: &Access,

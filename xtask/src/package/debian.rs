@@ -36,7 +36,7 @@ const TOOLS: Package = Package {
     depends: &[],
     fields: "Conflicts: larder\nReplaces: larder\n\
              Description: tools for Larder, a distributed cache that speaks Redis\n \
-             The program larder, to operate clusters and to import data. It starts no\n service.\n",
+             The program larder, to operate clusters, to import data, and to run the\n proxy beside applications. It starts no service by itself.\n",
 };
 
 /// Builds both in `target`, and returns the names of their files.
@@ -67,6 +67,8 @@ impl Package {
             Command::new("gzip").arg("-9n").arg(staged.join("usr/share/man/man1/larder.1")),
         )?;
         configure(program, &staged, SAMPLE, &["dir /var/lib/larder"])?;
+        let unit = fs::read(root().join("packaging/larder-proxy.service"))?;
+        put(&staged, "usr/lib/systemd/system/larder-proxy.service", &unit, 0o644)?;
         put_monitoring(&staged.join("usr/share/larder"))?;
         // The packages replace each other, so both can use the one folder that `larder --help` names.
         put_manual(&staged.join("usr/share/doc/larder"))?;

@@ -55,6 +55,7 @@ pub fn run(arguments: &Arguments, access: Result<Access, String>, login: &Login)
         pool.compare(&mut survey, &|_| true);
         pool.name_unevictable(&mut survey);
         pool.name_hot_slots(&mut survey);
+        pool.list_proxies(&mut survey);
         Ok(survey)
     });
     let survey = match survey {
@@ -71,13 +72,23 @@ pub fn run(arguments: &Arguments, access: Result<Access, String>, login: &Login)
     if arguments.json {
         say(&format!("{:#}", serde_json::json!(survey)));
     } else {
-        say(&format!("{}\n{}", table(&survey), summary(&survey.layout)));
+        say(&format!("{}\n{}{}", table(&survey), proxies(&survey), summary(&survey.layout)));
         say(&match age::seconds(&survey) {
             Some(seconds) => format!("The last backup is {} old.", age::text(seconds)),
             None => "No backup is recorded.".to_owned(),
         });
     }
     ExitCode::from(survey.layout.verdict().exit_code())
+}
+
+/// The proxies as a table and an empty line; nothing if there is none.
+fn proxies(survey: &Survey) -> String {
+    let proxies = survey.proxies();
+    let Some(width) = proxies.keys().map(|name| name.len().max("PROXY".len())).max() else {
+        return String::new();
+    };
+    let rows = proxies.iter().map(|(name, clients)| format!("{name:width$}  {clients}\n"));
+    format!("{:width$}  CLIENTS\n{}\n", "PROXY", rows.collect::<String>())
 }
 
 /// Shards in the order of their slots, each primary before its replicas.

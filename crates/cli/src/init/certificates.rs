@@ -54,7 +54,7 @@ pub fn plan(
             trusted_file.display()
         ));
     }
-    for folder in ["", "application/", "monitoring/"] {
+    for folder in ["", "application/", "monitoring/", "proxy/"] {
         changes.generate(&format!("{folder}{CA_FILE}"), trusted.clone(), PUBLIC)?;
     }
     for host in state.machines.iter().map(|machine| machine.host.as_str()) {

@@ -11,12 +11,16 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use super::changes::{Changes, PUBLIC, sha256};
 use super::haproxy;
 use crate::profile::{DECLARATION_FILE, Machine, State};
+use crate::proxy::NODES_FILE;
 use crate::recommended::CONFIG;
 
 const USERS: &str = include_str!("../../../../packaging/recommended/users.acl");
 const SYSTEM_USERS: &str = include_str!("../../../../packaging/recommended/system-users.acl");
 const ALERTS: &str = include_str!("../../../../packaging/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../../packaging/monitoring/grafana-dashboard.json");
+
+/// The user as which proxies log in.
+pub const PROXY_USER: &str = "proxy";
 
 /// Begins the name of each HAProxy file whose reads prefer one zone.
 const ZONE_FILES: &str = "application/haproxy-";
@@ -57,7 +61,7 @@ pub fn logins(changes: &mut Changes, secrets: &Secrets) -> Result<(), String> {
         secrets.passwords.get(user).ok_or_else(|| format!("The recommended users lack {user}."))
     };
     let mut acl = String::new();
-    for (user, rules) in users() {
+    for (user, rules) in users().filter(|(user, _)| secrets.passwords.contains_key(user)) {
         acl += &format!("user {user} #{} {rules}\n", sha256(password(user)?.as_bytes()));
     }
     let own = format!(
@@ -81,9 +85,16 @@ pub fn logins(changes: &mut Changes, secrets: &Secrets) -> Result<(), String> {
         PRIVATE,
     )?;
     // Cluster clients bypass the balancer, and the nodes' own port always has TLS.
-    let seeds = state.data_machines().map(|it| Address::new(&it.host, state.port));
-    let urls: String = seeds.map(|seed| format!("rediss://default:{encoded}@{seed}\n")).collect();
-    changes.generate("application/cluster-urls", urls, PRIVATE)?;
+    let urls = |user: &str| -> Result<String, String> {
+        let encoded = utf8_percent_encode(password(user)?, NON_ALPHANUMERIC);
+        let seeds = state.data_machines().map(|it| Address::new(&it.host, state.port));
+        Ok(seeds.map(|seed| format!("rediss://{user}:{encoded}@{seed}\n")).collect())
+    };
+    changes.generate("application/cluster-urls", urls("default")?, PRIVATE)?;
+    let proxy_user = if password(PROXY_USER).is_ok() { PROXY_USER } else { "default" };
+    changes.generate(&format!("proxy/{NODES_FILE}"), urls(proxy_user)?, PRIVATE)?;
+    let through_proxy = format!("redis://default:{encoded}@127.0.0.1:6379\n");
+    changes.generate("application/proxy-url", through_proxy, PRIVATE)?;
     changes.generate("monitoring/password", format!("{}\n", password("monitor")?), PRIVATE)?;
     let own_host = state
         .data_machines()

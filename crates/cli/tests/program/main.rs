@@ -78,6 +78,7 @@ mod pipelines;
 mod ports;
 mod primary_crash;
 mod promises;
+mod proxy;
 mod redis_8_writes;
 mod redis_cli;
 mod reference;
