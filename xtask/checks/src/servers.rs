@@ -1,10 +1,10 @@
 //! The setups that several checks and measurements use, and ways to watch their servers.
 
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use larder_testing::{Cluster, PATIENCE, Server, Setup, free_port};
+use larder_testing::{Cluster, PATIENCE, Server, Setup, free_port, free_ports};
 
 /// `cluster-node-timeout` where a check provokes failovers.
 pub const NODE_TIMEOUT_MS: u64 = 1000;
@@ -36,6 +36,14 @@ pub fn open_forwarding_port(node: &Server) -> Result<u16> {
     let port = free_port();
     node.try_ask(format!("CONFIG SET forward-port {port}"))?;
     Ok(port)
+}
+
+/// Starts `larder proxy` for the cluster of a node, which is an address or a URL. The next port is its reader port.
+pub fn start_proxy(program: &str, node: &str, options: &[&str]) -> Result<Server> {
+    let (mut command, port) = (Command::new(program), free_ports(2));
+    command.args(["proxy", node, "--dir", ".", "--port", &port.to_string()]).args(options);
+    command.env_remove("LARDER_PROFILE").stdout(Stdio::null());
+    Ok(Server::start(command, port)?)
 }
 
 /// Makes the 16 databases of an empty cluster unsharded.

@@ -10,6 +10,7 @@ pub mod cpu;
 pub mod instructions;
 pub mod load;
 pub mod no_loss;
+pub mod proxy;
 pub mod steady;
 pub mod table;
 

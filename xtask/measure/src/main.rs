@@ -60,6 +60,8 @@ enum Task {
     Neighbours(neighbours::Args),
     /// No-loss mode beside the default mode, and beside WAIT on Valkey.
     NoLossCost(compare::no_loss::Args),
+    /// `larder proxy` beside HAProxy and twemproxy.
+    Proxy(compare::proxy::Args),
     /// Each eviction policy with twice the data that fits.
     Overcommit(overcommit::Args),
     /// CPU time and latency of the recommended set-up under steady loads, beside Valkey.
@@ -103,6 +105,7 @@ fn main() -> Result<()> {
         Task::MemcachedCosts(args) => memcached::run(&args),
         Task::Memory(args) => memory::run(&args),
         Task::Neighbours(args) => neighbours::run(&args),
+        Task::Proxy(args) => compare::proxy::run(&args),
         Task::NoLossCost(args) => compare::no_loss::run(&args),
         Task::Overcommit(args) => overcommit::run(&args),
         Task::Paced(args) => paced::run(&args),

@@ -494,6 +494,10 @@ pub const LONG: Tier = Tier {
             "real applications meet faults on the recommended set-up",
             &[VALKEY_91, PythonPackages, Node, Need::Haproxy, Need::Applications],
             &[
+                Check("applications --proxy --except secured"),
+                Check("forwarding --proxy --one-shard"),
+                Check("differential --across-nodes --proxy --commands 20000"),
+                Check("differential --across-nodes --proxy --unsharded --commands 10000"),
                 Check("applications --rounds 1|3 --capture --except crash silent-primary silent-demoted"),
                 // Alone, Celery always makes the write that first meets the fault.
                 Check(

@@ -288,6 +288,7 @@ pub const CI: Tier = Tier {
             &[
                 Check("forwarding"),
                 Check("forwarding --one-shard"),
+                Check("forwarding --proxy"),
                 Check("forwarding --unsharded"),
                 Check("differential --across-nodes --commands 20000"),
                 Check("differential --across-nodes --unsharded --commands 10000"),

@@ -41,6 +41,9 @@ pub struct Args {
     /// Requires that nothing is lost, stale or delivered twice, and compares no count that depends on the machine's speed.
     #[arg(long)]
     without_valkey: bool,
+    /// Reaches Larder through `larder proxy`, instead of HAProxy and the Sentinel port.
+    #[arg(long)]
+    proxy: bool,
     /// Runs Celery with the retries that the manual advises, instead of its defaults.
     #[arg(long)]
     celery_retries: bool,
@@ -103,7 +106,8 @@ fn play(
 ) -> Result<Round> {
     static VERSIONS: Once = Once::new();
     let peers = if args.without_valkey { &[] } else { scene.peers() };
-    let routes = Route::OF_LARDER.iter().chain(peers).copied();
+    let own = if args.proxy { &[Route::Proxy][..] } else { &Route::OF_LARDER };
+    let routes = own.iter().chain(peers).copied();
     let sites = side_by_side(routes, |route| {
         Ok((route, Site::start(route, &args.subject.tested()).context(route.title())?))
     })?;

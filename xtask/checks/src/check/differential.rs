@@ -133,6 +133,9 @@ pub struct Args {
     /// With --across-nodes: use three shards whose databases are unsharded.
     #[arg(long, requires = "across_nodes")]
     unsharded: bool,
+    /// With --across-nodes: connect through `larder proxy`.
+    #[arg(long, requires = "across_nodes")]
+    proxy: bool,
     /// Play only scripts and functions.
     #[arg(long, group = "subjects")]
     scripts: bool,
@@ -235,6 +238,11 @@ fn start_larder(args: &Args, options: &[&str]) -> Result<(Server, Vec<Server>)> 
     let mut nodes = setup.cluster(shards, replicas).try_start()?.nodes;
     if args.unsharded {
         servers::unshard_all(&subject, &nodes[0])?;
+    }
+    if args.proxy {
+        let proxy = servers::start_proxy(&subject, &nodes[0].address(), &[])?;
+        nodes.iter_mut().for_each(|node| node.port = proxy.port);
+        return Ok((proxy, nodes));
     }
     for node in &mut nodes {
         node.port = servers::open_forwarding_port(node)?;

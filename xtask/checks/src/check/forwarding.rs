@@ -28,6 +28,9 @@ pub struct Args {
     /// Like --one-shard, but on three shards whose databases are unsharded.
     #[arg(long, conflicts_with = "one_shard")]
     unsharded: bool,
+    /// Connects through `larder proxy`.
+    #[arg(long)]
+    proxy: bool,
     /// The scripts to play, such as `string`; all by default.
     families: Vec<String>,
 }
@@ -43,14 +46,19 @@ pub fn run(args: &Args) -> Result<()> {
     let takes_any_keys = args.one_shard || args.unsharded;
     let mut entry = cluster.nodes.pop().context("a replica")?;
     let own_port = entry.try_connect()?;
-    entry.port = servers::open_forwarding_port(&entry)?;
+    let proxy =
+        args.proxy.then(|| servers::start_proxy(&subject, &entry.address(), &[])).transpose()?;
+    entry.port = match &proxy {
+        Some(proxy) => proxy.port,
+        None => servers::open_forwarding_port(&entry)?,
+    };
     let oracle = servers::start(&foreign::peer(Peer::Redis74)?, &[])?;
     let others = cluster.nodes.iter().map(Server::try_connect).collect::<Result<_, _>>()?;
     let ports = cluster
         .nodes
         .iter()
         .take(2)
-        .filter(|_| takes_any_keys)
+        .filter(|_| takes_any_keys && !args.proxy)
         .map(servers::open_forwarding_port)
         .collect::<Result<_>>()?;
     let mut operator = Operator { entry: own_port, others, ports, oracle: oracle.try_connect()? };

@@ -73,7 +73,7 @@ pub const LIBRARY: &str = "#!lua name=library\nredis.register_function{function_
 pub const NOT_RUN: &[(&str, &str)] = &[
     ("ends the server or the connection", "shutdown quit"),
     ("needs the link of another node", "client|subscribers"),
-    ("turns the connection into a stream", "monitor psync sync region|link cluster|syncslots client|forwarding"),
+    ("turns the connection into a stream", "monitor psync sync region|link cluster|syncslots client|forwarding client|proxy"),
     ("starts a background job; see `measure saving`", "bgsave bgrewriteaof"),
     ("does different work on each server", "debug lolwut pfselftest memory|malloc-stats memory|purge"),
     ("changes the node's role, slots or settings",

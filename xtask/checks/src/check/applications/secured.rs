@@ -18,8 +18,10 @@ use crate::check::profile::Tool;
 use crate::foreign;
 
 pub const SCENE: &str = "secured";
-const USERS: [&str; 9] =
-    ["default", "larder", "node", "monitor", "backup", "cache", "celery", "sidekiq", "bullmq"];
+const USERS: [&str; 10] = [
+    "default", "larder", "node", "monitor", "backup", "proxy", "cache", "celery", "sidekiq",
+    "bullmq",
+];
 /// Parts of the applications' keys and values, and of the protocols. Each is too long to occur in ciphertext by chance.
 const PLAIN_TEXTS: [&str; 8] = [
     ":1:django",

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use larder_checks::servers::eventually;
+use larder_checks::servers::{self, eventually};
 use larder_testing::{Client, Folder, Peer, Server, Setup, free_ports, try_settled};
 
 use crate::check::faults::control::{self, Control, Fault};
@@ -28,6 +28,7 @@ const PORTS: [&str; 5] = ["port", "sentinel-port", "forward-port", "reader-port"
 /// A kind of server, and how applications find it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Route {
+    Proxy,
     Haproxy,
     SentinelPort,
     Valkey,
@@ -39,6 +40,7 @@ impl Route {
 
     pub fn title(self) -> &'static str {
         match self {
+            Route::Proxy => "Larder, proxy",
             Route::Haproxy => "Larder, HAProxy",
             Route::SentinelPort => "Larder, Sentinel port",
             Route::Valkey => "Valkey, Sentinels",
@@ -74,6 +76,8 @@ pub struct Site {
     /// Each shares the fate of the node with its number. Larder has none.
     sentinels: Vec<Server>,
     proxy: Option<Server>,
+    /// It takes HAProxy's place for all machines.
+    own_proxy: Option<Server>,
     disks: Vec<Control>,
     added_keys: usize,
     /// The program and the options of a Larder node.
@@ -89,6 +93,7 @@ impl Site {
             nodes: Vec::new(),
             sentinels: Vec::new(),
             proxy: None,
+            own_proxy: None,
             disks: Vec::new(),
             added_keys: 0,
             larder: None,
@@ -97,6 +102,11 @@ impl Site {
         };
         match route {
             Route::Haproxy => site.start_larder(larder).and_then(|()| site.start_proxy())?,
+            Route::Proxy => {
+                site.start_larder(larder)?;
+                let url = format!("redis://default:{PASSWORD}@{}", site.nodes[0].address());
+                site.own_proxy = Some(servers::start_proxy(larder, &url, &[])?);
+            }
             Route::SentinelPort => site.start_larder(larder)?,
             Route::Valkey => site.start_valkey()?,
             Route::ValkeyHaproxy => site.start_valkey().and_then(|()| site.start_proxy())?,
@@ -110,9 +120,10 @@ impl Site {
     }
 
     pub fn endpoint(&self, is_sharded: bool, has_retries: bool) -> Endpoint {
-        let (ports, service) = match &self.proxy {
-            Some(proxy) => ((proxy.port..proxy.port + MACHINES).collect(), None),
-            None => (self.sentinel_ports(), Some(SERVICE)),
+        let (ports, service) = match (&self.own_proxy, &self.proxy) {
+            (Some(proxy), _) => (vec![proxy.port; MACHINES.into()], None),
+            (None, Some(proxy)) => ((proxy.port..proxy.port + MACHINES).collect(), None),
+            (None, None) => (self.sentinel_ports(), Some(SERVICE)),
         };
         Endpoint { ports, service, is_sharded, has_retries, held_command: None, profile: None }
     }

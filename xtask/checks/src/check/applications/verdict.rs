@@ -18,7 +18,7 @@ pub struct Excess {
 pub fn excesses(rounds: &[Round], is_planned: bool) -> Vec<Excess> {
     let mut found = Vec::new();
     let has_valkey = rounds[0].contains_key(&Route::Valkey);
-    for (route, tallies) in rounds[0].iter().filter(|(route, _)| Route::OF_LARDER.contains(route)) {
+    for (route, tallies) in rounds[0].iter().filter(|(route, _)| **route < Route::Valkey) {
         for (count, _) in COLUMNS {
             let of = |application| compare(rounds, *route, count, application, is_planned);
             match count {
@@ -36,7 +36,7 @@ pub fn excesses(rounds: &[Round], is_planned: bool) -> Vec<Excess> {
 
 /// The site of Valkey that applications reach in the same way, or else the one with Sentinels.
 fn peer(route: Route, round: &Round) -> Route {
-    if route == Route::Haproxy && round.contains_key(&Route::ValkeyHaproxy) {
+    if route <= Route::Haproxy && round.contains_key(&Route::ValkeyHaproxy) {
         Route::ValkeyHaproxy
     } else {
         Route::Valkey
