@@ -115,10 +115,16 @@ def generated_logins(stage: Stage, _block: Block) -> None:
     tls = {"ssl": True, "ssl_ca_certs": str(profile / "application/ca.crt"), "ssl_check_hostname": True, "socket_timeout": PATIENCE}
     login = {"password": (profile / "passwords/default").read_text().strip(), **tls}
     sentinel = redis.Sentinel([("10.0.0.3", 26379)], sentinel_kwargs=tls)
-    url = (profile / "application/url").read_text().strip()
-    plain = redis.Redis.from_url(f"{url}?ssl_cert_reqs=required&ssl_ca_certs={tls['ssl_ca_certs']}", socket_timeout=PATIENCE)
+    plain = redis.Redis.from_url((profile / "application/proxy-url").read_text().strip(), socket_timeout=PATIENCE)
     for client in plain, sentinel.master_for("mymaster", **login), redis.RedisCluster("10.0.0.2", 7000, **login):
         assert client.set("kept", "value")
+
+
+def proxy_serves(stage: Stage, _block: Block) -> None:
+    """The proxy has found the new machine without a reload."""
+    client = redis.Redis.from_url((stage.home / "prod/application/proxy-url").read_text().strip(), socket_timeout=PATIENCE)
+    assert client.get("kept") == b"value"
+    eventually(lambda: stage.run("larder cli 10.0.0.4:7000 info proxies | grep proxy_"))
 
 
 def reloaded_balancer(stage: Stage, _block: Block) -> None:

@@ -37,11 +37,17 @@ def hosts(stage: Stage) -> None:
     ssh.chmod(0o755)
 
 
-def deployed(stage: Stage) -> None:
-    """The cluster of `larder init`, with its profile in the environment, behind HAProxy."""
+def created(stage: Stage) -> None:
+    """The cluster of `larder init`."""
     hosts(stage)
     stage.play(_block("operate/deploy", "larder init"))
-    stage.play(_block("operate/deploy", "haproxy -D"))
+
+
+def deployed(stage: Stage) -> None:
+    """That cluster behind the proxy, with its profile in the environment."""
+    created(stage)
+    stage.play(_block("operate/deploy", "larder proxy"))
+    stage.play(_block("operate/deploy", "export LARDER_PROFILE"))
 
 
 def application(stage: Stage) -> None:

@@ -16,7 +16,7 @@ from pages import ROOT, Block
 
 PATIENCE = 90
 TERMINAL = 100
-SERVER = re.compile(r"larder (server|up(?! --detach)|memcached|--)")
+SERVER = re.compile(r"larder (server|up(?! --detach)|memcached|proxy|--)")
 READY = re.compile(r"Ready|\+monitor")
 VARYING = re.compile(r"\b[0-9a-f]{8,}\b|\d[\d.,]*(?: ?[KMGT]i?B?\b| B\b)?")
 # For each language: the program that runs a block, and the name of the block's file.

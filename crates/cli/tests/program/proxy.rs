@@ -80,7 +80,7 @@ fn a_session_and_its_blocked_request_follow_the_primary_and_a_subscriber_is_clos
     assert!(
         worker.read().contains("first") && worker.read() == "PONG" && reader.read().contains("1-1")
     );
-    cluster.expect("status @0", 0, &["app@127.0.0.1"]);
+    cluster.expect("status @0", 0, &["CLIENTS\napp@"]);
 }
 
 #[test]
