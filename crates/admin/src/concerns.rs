@@ -45,6 +45,7 @@ const OF_APPLICATIONS: &[&str] = &[
     POLICY,
     "maxmemory-samples",
     "memcached-item-size-max",
+    "module-dialect",
     "notify-keyspace-events",
     "proto-max-bulk-len",
     "replica-serve-stale-data",

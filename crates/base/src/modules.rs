@@ -3,11 +3,42 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// Whose replies a client expects of search and JSON. This is not the option DIALECT of a query, which chooses its grammar.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Dialect {
+    /// Those of Redis's modules.
+    #[default]
+    Redis,
+    /// Those of Redis's modules, but the error for a missing index has Valkey's text too.
+    Mixed,
+    /// Those of Valkey's modules, which send no maps in RESP3 either.
+    Valkey,
+}
+
+impl Dialect {
+    /// The argument of CLIENT CAPA with which a forwarding link asks for it.
+    pub const fn capability(self) -> &'static str {
+        match self {
+            Dialect::Redis => "redis-modules",
+            Dialect::Mixed => "mixed-modules",
+            Dialect::Valkey => "valkey-modules",
+        }
+    }
+
+    /// The dialect that an argument of CLIENT CAPA asks for.
+    pub fn of_capability(word: &[u8]) -> Option<Dialect> {
+        let all = [Dialect::Redis, Dialect::Mixed, Dialect::Valkey];
+        all.into_iter().find(|dialect| dialect.capability().as_bytes() == word)
+    }
+}
+
 /// A module whose commands are built in.
 #[derive(Debug)]
 pub struct Provided {
     /// The name by which clients look for it.
     pub name: &'static str,
+    /// The name of its counterpart in Valkey.
+    pub valkey_name: &'static str,
     /// The release whose behaviour Larder follows: 20803 is 2.8.3.
     pub version: i64,
     /// How the names of its commands begin.
@@ -17,10 +48,11 @@ pub struct Provided {
 }
 
 /// What MODULE LIST, INFO and HELLO announce, and what a `loadmodule` line may name.
+#[rustfmt::skip]
 pub const PROVIDED: &[Provided] = &[
-    Provided { name: "ReJSON", version: 20803, prefix: "json.", libraries: &["json"] },
-    Provided { name: "bf", version: 20802, prefix: "bf.", libraries: &["bloom"] },
-    Provided { name: "search", version: 21005, prefix: "ft.", libraries: &["search"] },
+    Provided { name: "ReJSON", valkey_name: "json", version: 20803, prefix: "json.", libraries: &["json"] },
+    Provided { name: "bf", valkey_name: "bf", version: 20802, prefix: "bf.", libraries: &["bloom"] },
+    Provided { name: "search", valkey_name: "search", version: 21005, prefix: "ft.", libraries: &["search"] },
 ];
 
 /// A feature of Redis 8 that Larder lacks.

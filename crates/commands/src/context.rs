@@ -1,5 +1,6 @@
 //! What a handler works on. It borrows everything from the server for the time of one command.
 
+use larder_base::modules::Dialect;
 use larder_base::rng::Rng;
 use larder_protocol::reply::Reply;
 use larder_store::{Impact, Kind, Settings, View};
@@ -30,6 +31,8 @@ pub struct Context<'a> {
     pub may_block: bool,
     /// Whether a script asks: what has no order comes in one to it.
     pub in_script: bool,
+    /// The dialect of the client. Handlers ask [`Context::speaks_valkey`].
+    pub dialect: Dialect,
     /// The key whose change makes a blocked command run again. If that key can serve the command, the command runs
     /// as if it had just been sent, on all its keys.
     pub ready: Option<&'a [u8]>,
@@ -62,7 +65,12 @@ impl Context<'_> {
     ) -> Result<Outcome, CommandError> {
         let before = self.keys.tally.changes();
         self.keys.reset_impact();
-        let outcome = handler(self, args);
+        let mut outcome = handler(self, args);
+        if let Err(error) = &mut outcome
+            && self.speaks_valkey()
+        {
+            error.use_valkey_code();
+        }
         let (impact, counted) = (self.keys.impact(), self.keys.tally.changes() - before);
         let name = || String::from_utf8_lossy(args.at(0));
         debug_assert!(counted == 0 || impact >= Impact::Quiet, "{} counts no real change", name());
@@ -76,6 +84,11 @@ impl Context<'_> {
             self.keys.tally.dirty += 1;
         }
         outcome
+    }
+
+    /// Whether the reply is that of Valkey's modules. A script must read the same replies whoever calls it.
+    pub fn speaks_valkey(&self) -> bool {
+        self.dialect == Dialect::Valkey && !self.in_script
     }
 
     /// Whether so many draws with repetition (a negative count) may be made.

@@ -10,8 +10,18 @@ pub struct CommandError(Text);
 /// Each variant holds the cause, so that the error stays three words long: every handler returns room for one.
 #[derive(Clone, Debug)]
 enum Text {
-    Fixed(&'static [u8], Cause),
-    Composed(Box<[u8]>, Cause),
+    Fixed(&'static [u8], Cause, Option<ValkeyCode>),
+    Composed(Box<[u8]>, Cause, Option<ValkeyCode>),
+}
+
+/// The error codes of Valkey's JSON module.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ValkeyCode {
+    Limit,
+    Nonexistent,
+    OutOfBoundaries,
+    Syntax,
+    WrongType,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,18 +67,18 @@ impl CommandError {
 
     /// A fixed text.
     pub const fn text(text: &'static str) -> CommandError {
-        CommandError(Text::Fixed(text.as_bytes(), Cause::Request))
+        CommandError(Text::Fixed(text.as_bytes(), Cause::Request, None))
     }
 
     /// A fixed text for a valid write that does not fit what its keys hold.
     pub const fn data(text: &'static str) -> CommandError {
-        CommandError(Text::Fixed(text.as_bytes(), Cause::Data))
+        CommandError(Text::Fixed(text.as_bytes(), Cause::Data, None))
     }
 
     /// The same text, for a valid write that does not fit what its keys hold.
     #[must_use]
     pub fn of_data(mut self) -> CommandError {
-        let (Text::Fixed(_, cause) | Text::Composed(_, cause)) = &mut self.0;
+        let (Text::Fixed(_, cause, _) | Text::Composed(_, cause, _)) = &mut self.0;
         *cause = Cause::Data;
         self
     }
@@ -76,7 +86,33 @@ impl CommandError {
     /// Whether any server would refuse the write on the same data. A replay may go on after such an error; every other
     /// error means that this server cannot do what the writer did.
     pub fn is_of_data(&self) -> bool {
-        matches!(self.0, Text::Fixed(_, Cause::Data) | Text::Composed(_, Cause::Data))
+        matches!(self.0, Text::Fixed(_, Cause::Data, _) | Text::Composed(_, Cause::Data, _))
+    }
+
+    /// The same error, which has this code in Valkey's dialect.
+    pub(crate) const fn in_valkey(mut self, code: ValkeyCode) -> CommandError {
+        let (Text::Fixed(.., own) | Text::Composed(.., own)) = &mut self.0;
+        *own = Some(code);
+        self
+    }
+
+    /// Gives the text the code that it has in Valkey's dialect, if that is another.
+    #[cold]
+    pub(crate) fn use_valkey_code(&mut self) {
+        let (Text::Fixed(_, cause, Some(code)) | Text::Composed(_, cause, Some(code))) = self.0
+        else {
+            return;
+        };
+        let code: &[u8] = match code {
+            ValkeyCode::Limit => b"LIMIT ",
+            ValkeyCode::Nonexistent => b"NONEXISTENT ",
+            ValkeyCode::OutOfBoundaries => b"OUTOFBOUNDARIES ",
+            ValkeyCode::Syntax => b"SYNTAXERR ",
+            ValkeyCode::WrongType => b"WRONGTYPE ",
+        };
+        let text = self.as_bytes();
+        let text = [code, text.strip_prefix(b"ERR ").unwrap_or(text)].concat();
+        self.0 = Text::Composed(text.into(), cause, None);
     }
 
     /// A composed text.
@@ -92,7 +128,7 @@ impl CommandError {
 
     /// A text that is not cut: scripts pass data in their errors, and their memory is its bound.
     pub fn whole(text: Vec<u8>) -> CommandError {
-        CommandError(Text::Composed(text.into(), Cause::Request))
+        CommandError(Text::Composed(text.into(), Cause::Request, None))
     }
 
     /// The wrong number of arguments for a command, named as COMMAND names it ("config|get").
@@ -108,8 +144,8 @@ impl CommandError {
     /// The text.
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
-            Text::Fixed(text, _) => text,
-            Text::Composed(text, _) => text,
+            Text::Fixed(text, ..) => text,
+            Text::Composed(text, ..) => text,
         }
     }
 }

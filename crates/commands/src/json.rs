@@ -3,9 +3,13 @@
 //! A JSONPath is answered with one element for each match. A legacy path is answered with one value: that of the first match
 //! for a read, and that of the last for a write. The errors for missing keys and matches differ from command to command,
 //! because clients depend on those of RedisJSON. Writes are propagated as they were sent.
+//!
+//! Valkey's dialect has the shapes of RESP2 in RESP3 too, its own error codes, and other replies for missing keys.
 
 mod reading;
 mod rows;
+#[cfg(test)]
+mod tests;
 mod updating;
 mod writing;
 
@@ -15,10 +19,12 @@ use larder_store::value::module::json::NAME;
 use larder_store::{EventClass, WrongType};
 
 pub use self::rows::COMMANDS;
+use crate::error::ValkeyCode;
 use crate::{Args, CommandError, Context};
 
 const NO_KEY: CommandError =
-    CommandError::data("ERR could not perform this operation on a key that doesn't exist");
+    CommandError::data("ERR could not perform this operation on a key that doesn't exist")
+        .in_valkey(ValkeyCode::Nonexistent);
 
 /// Whether a DUMP payload claims to hold a document.
 pub fn is_payload(payload: &[u8]) -> bool {
@@ -26,14 +32,14 @@ pub fn is_payload(payload: &[u8]) -> bool {
 }
 
 fn wrong_key(_: WrongType) -> CommandError {
-    CommandError::data("Existing key has wrong Redis type")
+    CommandError::data("Existing key has wrong Redis type").in_valkey(ValkeyCode::WrongType)
 }
 
 /// RedisJSON's own messages have no error code. Those about Larder's limits have one.
 fn refusal(error: Error) -> CommandError {
     match error {
         Error::Encoding | Error::Syntax { .. } | Error::Path(_) => {
-            CommandError::new(error.to_string())
+            CommandError::new(error.to_string()).in_valkey(valkey_code(&error))
         }
         Error::TooMuchWork
         | Error::TooDeep
@@ -44,13 +50,29 @@ fn refusal(error: Error) -> CommandError {
 }
 
 fn coded(error: Error) -> CommandError {
-    CommandError::new(format!("ERR {error}"))
+    CommandError::new(format!("ERR {error}")).in_valkey(valkey_code(&error))
+}
+
+fn valkey_code(error: &Error) -> ValkeyCode {
+    match error {
+        Error::Encoding | Error::Syntax { .. } | Error::Path(_) | Error::Cbor => ValkeyCode::Syntax,
+        Error::TooMuchWork | Error::TooDeep | Error::TooLarge | Error::TooMuchSpace => {
+            ValkeyCode::Limit
+        }
+    }
 }
 
 /// The error for a legacy path without a suitable match. `or` continues the sentence.
 fn no_match(path: &[u8], or: &str) -> CommandError {
     let path = String::from_utf8_lossy(path);
-    CommandError::new(format!("ERR Path '{path}' does not exist{or}")).of_data()
+    CommandError::new(format!("ERR Path '{path}' does not exist{or}"))
+        .of_data()
+        .in_valkey(ValkeyCode::Nonexistent)
+}
+
+/// The same error, where the path has a match of another type.
+fn mismatch(path: &[u8], or: &str) -> CommandError {
+    no_match(path, or).in_valkey(ValkeyCode::WrongType)
 }
 
 fn wrong_value(expected: &str, found: &str) -> CommandError {

@@ -1,6 +1,7 @@
 //! A keyspace and a clock to run commands against in unit tests, without a server.
 
 use larder_base::hash::KeyHasher;
+use larder_base::modules::Dialect;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_protocol::reply::{Reply, Version};
@@ -18,6 +19,8 @@ pub struct CommandHarness {
     pub now: Millis,
     /// The dialect of replies.
     pub version: Version,
+    /// The dialect of the replies.
+    pub dialect: Dialect,
     /// The names of the notifications of the last command.
     pub events: Vec<&'static str>,
     /// What a copy would repeat of the last command, words parted by spaces, requests by semicolons.
@@ -62,6 +65,7 @@ impl CommandHarness {
             settings: Settings::default(),
             now: Millis(1_700_000_000_000),
             version: Version::Resp2,
+            dialect: Dialect::Redis,
             events: Vec::new(),
             effects: String::new(),
             expired_members: 0,
@@ -102,6 +106,7 @@ impl CommandHarness {
             settings: &self.settings,
             may_block: true,
             in_script: false,
+            dialect: self.dialect,
             ready: self.ready.as_deref(),
             reserved: &[],
             omitted: None,

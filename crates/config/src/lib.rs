@@ -27,7 +27,7 @@ pub use options::{Change, Kind, OptionId, Row, Support};
 pub use typed::{Config, SetError};
 pub use values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, KeyspaceEvents,
-    LogFormat, LogLevel, LogTime, MemcachedProtocol, MemoryLimit, Offload, OomScoreAdj,
-    OutputLimit, OutputLimits, Permission, ProtectedMode, PubsubDefault, Secret, SecretRequirement,
-    StoredSettings, Supervision, TlsAuthClients, TlsUser, ValueCompression,
+    LogFormat, LogLevel, LogTime, MemcachedProtocol, MemoryLimit, ModuleDialect, Offload,
+    OomScoreAdj, OutputLimit, OutputLimits, Permission, ProtectedMode, PubsubDefault, Secret,
+    SecretRequirement, StoredSettings, Supervision, TlsAuthClients, TlsUser, ValueCompression,
 };

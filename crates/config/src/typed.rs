@@ -12,8 +12,8 @@ use super::split::split_words;
 use super::user_limits::{self, LimitsByUser, UserLimits};
 use super::values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, FromValue,
-    KeyspaceEvents, LogFormat, LogLevel, LogTime, MemcachedProtocol, MemoryLimit, Offload,
-    OomScoreAdj, OutputLimits, Permission, ProtectedMode, PubsubDefault, Reason, Secret,
+    KeyspaceEvents, LogFormat, LogLevel, LogTime, MemcachedProtocol, MemoryLimit, ModuleDialect,
+    Offload, OomScoreAdj, OutputLimits, Permission, ProtectedMode, PubsubDefault, Reason, Secret,
     SecretRequirement, StoredSettings, Supervision, TlsAuthClients, TlsUser, Value,
     ValueCompression, parse,
 };
@@ -267,6 +267,8 @@ config! {
     busy_reply_threshold: i64 = "busy-reply-threshold",
     /// Milliseconds that it may run at all.
     script_time_limit: u64 = "script-time-limit",
+    /// Whose replies the search and JSON commands give.
+    module_dialect: ModuleDialect = "module-dialect",
     /// The dialect of a query that names none.
     search_default_dialect: usize = "search-default-dialect",
     /// Milliseconds that a search may take by default; 0 = no limit.

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use larder_base::modules::Dialect;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_commands::omitted::Omitted;
@@ -60,6 +61,8 @@ pub struct Caller {
     pub lacks_memory: bool,
     /// The error that its writes get at present, because they could be lost.
     pub write_refusal: Option<CommandError>,
+    /// Whose JSON replies it expects.
+    pub dialect: Dialect,
 }
 
 impl Caller {
@@ -70,6 +73,7 @@ impl Caller {
         reply_max: usize::MAX,
         lacks_memory: false,
         write_refusal: None,
+        dialect: Dialect::Redis,
     };
 }
 
@@ -113,6 +117,7 @@ impl<'e, 'a> Execution<'e, 'a> {
                 rng,
                 may_block: matches!(origin, Origin::Client | Origin::Unblocked { .. }),
                 in_script: origin == Origin::Script,
+                dialect: caller.dialect,
                 ready: if let Origin::Unblocked { key, .. } = origin { Some(key) } else { None },
                 reserved: if let Origin::Unblocked { reserved, .. } = origin {
                     reserved

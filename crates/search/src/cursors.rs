@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use larder_base::modules::Dialect;
 use larder_base::time::Millis;
 use larder_protocol::Reply;
 
@@ -100,9 +101,9 @@ impl<Owner> Cursor<Owner> {
 
 impl Batch {
     /// Writes the reply of FT.AGGREGATE or FT.CURSOR READ.
-    pub fn write(&self, reply: &mut Reply<'_>) {
+    pub fn write(&self, dialect: Dialect, reply: &mut Reply<'_>) {
         reply.array(2);
-        write_rows(self.total, &self.rows, reply);
+        write_rows(self.total, &self.rows, dialect, reply);
         reply.integer(self.next);
     }
 }

@@ -198,18 +198,18 @@ impl Change {
             }
             Change::Alter { name, fields } => {
                 let found = all.iter_mut().find(|it| it.is_called(name));
-                let found = found.ok_or_else(|| Error::new("Unknown index name"))?;
+                let found =
+                    found.ok_or_else(|| Error::missing_index("Unknown index name", name))?;
                 found.schema = Arc::new(found.schema.with_fields(fields)?);
             }
             Change::Drop { name, .. } => {
                 let at = all.iter().position(|it| it.is_called(name));
-                all.remove(at.ok_or_else(|| Error::new("Unknown Index name"))?);
+                all.remove(at.ok_or_else(|| Error::missing_index("Unknown Index name", name))?);
             }
             Change::AddAlias { alias, name } | Change::UpdateAlias { alias, name } => {
-                let found = all
-                    .iter()
-                    .find(|it| it.name == *name)
-                    .ok_or_else(|| Error::new("Unknown index name (or name is an alias itself)"))?;
+                let found = all.iter().find(|it| it.name == *name).ok_or_else(|| {
+                    Error::missing_index("Unknown index name (or name is an alias itself)", name)
+                })?;
                 let is_index = all.iter().any(|it| it.name == *alias);
                 if is_index || matches!(self, Change::AddAlias { .. }) && is_taken(all, alias) {
                     return Err(Error::new("Alias already exists"));

@@ -1,12 +1,13 @@
-//! Merges the parts of an answer, and writes it in RESP2 or RESP3.
+//! Merges the parts of an answer, and writes it in the protocol and dialect of the client.
 
+use larder_base::modules::Dialect;
 use larder_protocol::Reply;
 
 use crate::aggregate::{Groups, Pipeline, grown_size};
 use crate::error::Error;
 use crate::fields::{Fields, check_size, size_of_fields};
 use crate::partial::{Partial, Row};
-use crate::request::{Output, Page, Request};
+use crate::request::{Load, Output, Page, Request, Source};
 use crate::value::Value;
 
 /// The parts of all nodes together.
@@ -29,11 +30,11 @@ impl Request {
             }
             Output::Pipeline(pipeline) => {
                 let (total, rows) = self.run_pipeline(pipeline, parts)?;
-                write_rows(total, &rows, reply);
+                write_rows(total, &rows, self.reply_dialect, reply);
             }
             Output::Tags(_) => {
                 let Merged { rows, .. } = self.merge(parts, true);
-                reply.set(rows.len());
+                begin_set(rows.len(), self.reply_dialect, reply);
                 rows.iter().for_each(|row| reply.bulk(&row.key));
             }
         }
@@ -77,25 +78,37 @@ impl Request {
         let rows = rows.get(..page.count).unwrap_or(rows);
         let extras = [page.has_scores, page.has_sort_keys, page.has_content];
         let width = 1 + extras.into_iter().filter(|has| *has).count();
-        write_results(reply, total, rows.len(), width, &mut |reply| {
+        let shape = Shape::of(self.reply_dialect, reply);
+        // Haystack renames the distance in RETURN, but reads it under its own name, as Valkey sends it.
+        let distance_name =
+            self.returned_distance().filter(|_| self.reply_dialect == Dialect::Valkey);
+        shape.write_results(reply, total, rows.len(), width, &mut |reply| {
             for row in rows {
-                begin_result(reply, width);
-                label(reply, "id");
+                shape.begin_result(reply, width);
+                shape.label(reply, "id");
                 reply.bulk(&row.key);
                 if page.has_scores {
-                    label(reply, "score");
+                    shape.label(reply, "score");
                     reply.double(row.score);
                 }
                 if page.has_sort_keys {
-                    label(reply, "sortkey");
+                    shape.label(reply, "sortkey");
                     write_sort_key(&row.sort, reply);
                 }
                 if page.has_content {
-                    write_fields(&row.fields, reply);
+                    let distance = distance_name.map(|name| (name, row.distance));
+                    shape.write_fields(&row.fields, distance, reply);
                 }
-                end_result(reply);
+                shape.end_result(reply);
             }
         });
+    }
+
+    /// The own name of the distance of KNN, if the rows have that distance under any name.
+    fn returned_distance(&self) -> Option<&[u8]> {
+        let name = self.query.knn.as_ref()?.target.distance_name.as_deref();
+        let is_of_knn = |load: &Load| matches!(load.source, Source::Distance(at) if at == self.query.ranges.len());
+        name.filter(|_| self.loads.iter().any(is_of_knn))
     }
 
     /// The total that the reply names, and the rows.
@@ -126,71 +139,105 @@ impl Request {
     }
 }
 
+/// Begins a list of names in no order.
+pub fn begin_set(count: usize, dialect: Dialect, reply: &mut Reply<'_>) {
+    match Shape::of(dialect, reply) {
+        Shape::Arrays => reply.array(count),
+        Shape::Maps => reply.set(count),
+    }
+}
+
 /// Writes the rows of a pipeline.
-pub(crate) fn write_rows(total: usize, rows: &[Fields], reply: &mut Reply<'_>) {
-    write_results(reply, total as u64, rows.len(), 1, &mut |reply| {
+pub(crate) fn write_rows(total: usize, rows: &[Fields], dialect: Dialect, reply: &mut Reply<'_>) {
+    let shape = Shape::of(dialect, reply);
+    shape.write_results(reply, total as u64, rows.len(), 1, &mut |reply| {
         for row in rows {
-            begin_result(reply, 1);
-            write_fields(row, reply);
-            end_result(reply);
+            shape.begin_result(reply, 1);
+            shape.write_fields(row, None, reply);
+            shape.end_result(reply);
         }
     });
 }
 
-/// The frame around `count` results of `width` elements each.
-fn write_results(
-    reply: &mut Reply<'_>,
-    total: u64,
-    count: usize,
-    width: usize,
-    write: &mut dyn FnMut(&mut Reply<'_>),
-) {
-    let total = i64::try_from(total).unwrap_or(i64::MAX);
-    if !reply.is_resp3() {
-        reply.array(1 + count * width);
+/// How a reply tells its elements apart.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shape {
+    /// By their positions in arrays: RESP2, and Valkey's dialect in either protocol.
+    Arrays,
+    /// By their names in maps.
+    Maps,
+}
+
+impl Shape {
+    fn of(dialect: Dialect, reply: &Reply<'_>) -> Shape {
+        if reply.is_resp3() && dialect != Dialect::Valkey { Shape::Maps } else { Shape::Arrays }
+    }
+
+    /// The frame around `count` results of `width` elements each.
+    fn write_results(
+        self,
+        reply: &mut Reply<'_>,
+        total: u64,
+        count: usize,
+        width: usize,
+        write: &mut dyn FnMut(&mut Reply<'_>),
+    ) {
+        let total = i64::try_from(total).unwrap_or(i64::MAX);
+        if self == Shape::Arrays {
+            reply.array(1 + count * width);
+            reply.integer(total);
+            return write(reply);
+        }
+        reply.map(5);
+        reply.simple("attributes");
+        reply.array(0);
+        reply.simple("total_results");
         reply.integer(total);
-        return write(reply);
-    }
-    reply.map(5);
-    reply.simple("attributes");
-    reply.array(0);
-    reply.simple("total_results");
-    reply.integer(total);
-    reply.simple("format");
-    reply.simple("STRING");
-    reply.simple("results");
-    reply.array(count);
-    write(reply);
-    reply.simple("warning");
-    reply.array(0);
-}
-
-fn begin_result(reply: &mut Reply<'_>, width: usize) {
-    if reply.is_resp3() {
-        reply.map(width + 1);
-    }
-}
-
-fn end_result(reply: &mut Reply<'_>) {
-    if reply.is_resp3() {
-        reply.simple("values");
+        reply.simple("format");
+        reply.simple("STRING");
+        reply.simple("results");
+        reply.array(count);
+        write(reply);
+        reply.simple("warning");
         reply.array(0);
     }
-}
 
-/// RESP2 tells the elements of a result by their positions.
-fn label(reply: &mut Reply<'_>, name: &str) {
-    if reply.is_resp3() {
-        reply.simple(name);
+    fn begin_result(self, reply: &mut Reply<'_>, width: usize) {
+        if self == Shape::Maps {
+            reply.map(width + 1);
+        }
     }
-}
 
-fn write_fields(fields: &Fields, reply: &mut Reply<'_>) {
-    label(reply, "extra_attributes");
-    reply.map(fields.len());
-    for (name, value) in fields {
-        reply.bulk(name);
-        value.write(reply);
+    fn end_result(self, reply: &mut Reply<'_>) {
+        if self == Shape::Maps {
+            reply.simple("values");
+            reply.array(0);
+        }
+    }
+
+    fn label(self, reply: &mut Reply<'_>, name: &str) {
+        if self == Shape::Maps {
+            reply.simple(name);
+        }
+    }
+
+    /// Writes the fields of a row, and a named distance unless they have that name.
+    fn write_fields(self, fields: &Fields, distance: Option<(&[u8], f64)>, reply: &mut Reply<'_>) {
+        let distance = distance.filter(|(name, _)| fields.iter().all(|(own, _)| **own != **name));
+        let count = fields.len() + usize::from(distance.is_some());
+        self.label(reply, "extra_attributes");
+        match self {
+            Shape::Arrays => reply.array(2 * count),
+            Shape::Maps => reply.map(count),
+        }
+        if let Some((name, distance)) = distance {
+            reply.bulk(name);
+            Value::Number(distance).write(reply);
+        }
+        for (name, value) in fields {
+            reply.bulk(name);
+            value.write(reply);
+        }
     }
 }
 

@@ -4,6 +4,8 @@ mod loads;
 
 use std::sync::Arc;
 
+use larder_base::modules::Dialect;
+
 use crate::aggregate::Pipeline;
 use crate::document::{Form, Matches};
 use crate::error::Error;
@@ -32,6 +34,10 @@ pub struct Request {
     pub timeout_ms: Option<u64>,
     /// The bytes by which a pipeline may enlarge the merged rows. A server with little memory lowers it.
     pub growth_bytes_max: usize,
+    /// Whose reply it gets.
+    pub reply_dialect: Dialect,
+    /// The dialect in which its query was read.
+    pub query_dialect: usize,
     pub(crate) schema: Arc<Schema>,
     pub(crate) query: Query,
     pub(crate) scorer: Scorer,
@@ -105,6 +111,7 @@ pub(crate) enum Source {
 struct Options<'a> {
     params: &'a [&'a [u8]],
     dialect: usize,
+    names_dialect: bool,
     timeout_ms: Option<u64>,
     scorer: Option<Scorer>,
     is_verbatim: bool,
@@ -119,6 +126,8 @@ struct Options<'a> {
 
 impl Request {
     /// Parses the arguments that follow the name of the index. `dialect` holds unless they name one.
+    ///
+    /// Programs for Valkey name none, because it has only dialect 2. So that one reads a query which the default 1 refuses.
     ///
     /// # Errors
     /// They are malformed, beyond a limit, or not supported.
@@ -147,11 +156,14 @@ impl Request {
         let mut only_keys = options.only_keys.map(Words::to_vec);
         only_keys.iter_mut().for_each(|keys| keys.sort());
         let has_arrays = options.dialect >= 3 && schema.key_type == KeyType::Json;
+        let query = options.query(if kind == Kind::TagValues { b"*" } else { text }, schema)?;
         let mut request = Request {
             timeout_ms: options.timeout_ms,
             growth_bytes_max: RESULT_BYTES_MAX,
             schema: Arc::clone(schema),
-            query: options.query(if kind == Kind::TagValues { b"*" } else { text }, schema)?,
+            reply_dialect: Dialect::Redis,
+            query_dialect: options.dialect,
+            query,
             scorer: options.scorer.unwrap_or(Scorer::Bm25),
             matches: if has_arrays { Matches::All } else { Matches::First },
             only_keys: only_keys.map(Arc::from),
@@ -237,7 +249,7 @@ impl<'a> Options<'a> {
                 }
             }
             "DIALECT" => match words.count(option) {
-                Ok(dialect @ 1..=4) => self.dialect = dialect,
+                Ok(dialect @ 1..=4) => (self.dialect, self.names_dialect) = (dialect, true),
                 _ => {
                     return Err(Error::new("DIALECT requires a non negative integer >=1 and <= 4"));
                 }
@@ -249,8 +261,11 @@ impl<'a> Options<'a> {
             "NOSTOPWORDS" => self.keeps_stop_words = true,
             // Totals are always counted, and always exact.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
-            "HIGHLIGHT" | "SUMMARIZE" | "SLOP" | "INORDER" | "EXPANDER" | "PAYLOAD"
-            | "WITHPAYLOADS" | "EXPLAINSCORE" | "WITHSCHEMA" | "FORMAT" => {
+            // A result never lacks a shard, and all shards use the same version of the index.
+            "ALLSHARDS" | "CONSISTENT" => {}
+            "SOMESHARDS" | "INCONSISTENT" | "HIGHLIGHT" | "SUMMARIZE" | "SLOP" | "INORDER"
+            | "EXPANDER" | "PAYLOAD" | "WITHPAYLOADS" | "EXPLAINSCORE" | "WITHSCHEMA"
+            | "FORMAT" => {
                 return Err(Error::unsupported(&format!("the option {option}")));
             }
             _ => return Ok(false),
@@ -319,7 +334,7 @@ impl<'a> Options<'a> {
                 && field.is_indexed
                 && self.only_fields.is_none_or(|only| only.0.contains(&&*field.name))
         });
-        let context = Context {
+        let mut context = Context {
             schema,
             params: self.params,
             dialect: self.dialect,
@@ -327,7 +342,15 @@ impl<'a> Options<'a> {
             drops_stop_words: !self.keeps_stop_words,
             text_fields: searched.map(|(at, _)| at).collect(),
         };
-        let mut query = query::parse(text, &context)?;
+        let mut query = match query::parse(text, &context) {
+            Err(first) if self.dialect == 1 && !self.names_dialect => {
+                (self.dialect, context.dialect) = (2, 2);
+                // Parameters show that the query is meant for dialect 2, whose error then helps more.
+                query::parse(text, &context)
+                    .map_err(|second| if self.params.is_empty() { first } else { second })?
+            }
+            parsed => parsed?,
+        };
         if !self.filters.is_empty() {
             self.filters.push(query.filter);
             query.filter = Node::And(std::mem::take(&mut self.filters).into());

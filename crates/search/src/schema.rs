@@ -5,7 +5,7 @@ mod field;
 pub use self::field::{Field, FieldKind, VectorOptions};
 use crate::error::{Error, shown};
 use crate::limits::{DEFINITION_BYTES_MAX, FIELDS_MAX};
-use crate::text::{STOP_WORDS, to_lower};
+use crate::text::{STEMMED_BYTES, STOP_WORDS, to_lower};
 use crate::words::{self, Words, upper};
 
 /// The type of the keys that an index covers.
@@ -105,11 +105,20 @@ impl Schema {
                 list.dedup();
                 self.stop_words = Some(list);
             }
+            "NOSTOPWORDS" => self.stop_words = Some(Vec::new()),
+            "MINSTEMSIZE" => {
+                let least = *STEMMED_BYTES.start();
+                if words.count("MINSTEMSIZE")? != least {
+                    return Err(Error::unsupported(&format!("a MINSTEMSIZE other than {least}")));
+                }
+            }
+            // Every index can match phrases.
+            "WITHOFFSETS" => {}
             "LANGUAGE" => check_language(words.value("LANGUAGE")?)?,
             // Every index can have as many TEXT fields as it has fields, and none stores what highlighting needs.
             "MAXTEXTFIELDS" | "NOHL" => {}
             "FILTER" | "LANGUAGE_FIELD" | "SCORE_FIELD" | "PAYLOAD_FIELD" | "NOOFFSETS"
-            | "NOFIELDS" | "NOFREQS" | "SKIPINITIALSCAN" | "INDEXALL" | "ASYNC" => {
+            | "NOFIELDS" | "NOFREQS" | "SKIPINITIALSCAN" | "INDEXALL" | "ASYNC" | "PUNCTUATION" => {
                 return Err(Error::unsupported(&format!("the option {option} of FT.CREATE")));
             }
             _ => return Err(words::unknown(sent)),

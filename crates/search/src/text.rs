@@ -10,7 +10,7 @@ pub(crate) const STOP_WORDS: [&str; 33] = [
 ];
 
 /// Shorter words are not stemmed, as in Redis. Longer ones are no words of a language.
-const STEMMED_BYTES: std::ops::RangeInclusive<usize> = 4..=64;
+pub(crate) const STEMMED_BYTES: std::ops::RangeInclusive<usize> = 4..=64;
 
 /// Whether a byte belongs to a word without a backslash before it.
 pub(crate) fn is_word_byte(byte: u8) -> bool {

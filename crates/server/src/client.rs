@@ -4,6 +4,7 @@
 pub mod codec;
 pub mod connection;
 pub mod depends;
+pub mod dialect;
 pub mod flow;
 pub mod forwarding;
 pub mod holding;

@@ -37,6 +37,7 @@ use parking_lot::Mutex;
 
 use self::shutdown_state::Shutdown;
 use self::users::Accounts;
+use crate::client::dialect::Dialects;
 use crate::client::session::{Session, Via};
 use crate::cluster::Cluster;
 use crate::config::{Config, RawConfig};
@@ -117,6 +118,8 @@ pub struct Server {
     pub shutdown: Shutdown,
     /// See [`Server::reply_max`].
     pub output_max: AtomicUsize,
+    /// Chooses each session's dialect of search and JSON.
+    pub dialects: Dialects,
     /// The users and what they may do.
     pub users: Accounts,
     /// Whether a password is needed: the default user has one, or may not log in.
@@ -165,6 +168,7 @@ impl Server {
             pause: Mutex::new(None),
             shutdown: Shutdown::default(),
             output_max: AtomicUsize::new(usize::MAX),
+            dialects: Dialects::default(),
             client_bytes: AtomicUsize::new(0),
             sources,
             listeners,
@@ -226,6 +230,7 @@ impl Server {
         self.node.key_stats.slots.switch(self.cluster.is_on() && config.cluster_slot_stats_enabled);
         self.node.key_stats.hot.configure(config.http_port != 0, self.node.key_stats.slots.is_on());
         self.users.set_limits(&config.user_limits);
+        self.dialects.configure(config.module_dialect);
         self.output_max.store(output_max(&config), Ordering::Relaxed);
         let limits = [
             (config.slowlog_log_slower_than, config.slowlog_max_len),

@@ -4,11 +4,11 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use larder_protocol::reply::Reply;
-use larder_store::json::{self, Budget, Format, Match, Node, Path, Type};
+use larder_store::json::{self, Budget, Format, Match, Node, Number, Path, Type};
 
 use super::{
-    NO_KEY, check_reply_format, coded, integer_at, no_match, parse_path, path_at, position_of,
-    refusal, reply_number, wrong_key, wrong_value,
+    NO_KEY, check_reply_format, coded, integer_at, mismatch, no_match, parse_path, path_at,
+    position_of, refusal, reply_number, wrong_key, wrong_value,
 };
 use crate::{Args, CommandError, Context, Outcome};
 
@@ -121,9 +121,32 @@ struct Inspection<'p> {
     wants: Option<(Type, Mismatch)>,
     without_key: fn(&[u8]) -> Option<CommandError>,
     without_match: fn(&[u8]) -> Option<CommandError>,
+    /// Writes the element for a JSONPath's match of another type.
+    write_mismatch: fn(&mut Reply<'_>),
 }
 
-impl Inspection<'_> {
+impl<'p> Inspection<'p> {
+    /// One that reads any type, and gives no error.
+    fn of(path: &'p [u8]) -> Inspection<'p> {
+        Inspection {
+            path,
+            wants: None,
+            without_key: |_| None,
+            without_match: |_| None,
+            write_mismatch: |reply| reply.null(),
+        }
+    }
+
+    /// One that reads the path of a request, and in Redis's dialect gives this error for a missing key.
+    fn of_request(
+        ctx: &Context<'_>,
+        args: Args<'p>,
+        without_key: fn(&[u8]) -> Option<CommandError>,
+    ) -> Inspection<'p> {
+        let plain = Inspection::of(path_at(args, 2));
+        if ctx.speaks_valkey() { plain } else { Inspection { without_key, ..plain } }
+    }
+
     fn run(
         self,
         ctx: &mut Context<'_>,
@@ -139,12 +162,12 @@ impl Inspection<'_> {
         };
         let path = parse_path(self.path)?;
         let matches = path.find(root, &mut Budget::of(root)).map_err(refusal)?;
-        let mismatch = |value: Node<'_>| self.wants.filter(|(kind, _)| *kind != value.kind());
+        let unwanted = |value: Node<'_>| self.wants.filter(|(kind, _)| *kind != value.kind());
         if path.is_legacy() {
             let Some(Match { value, .. }) = matches.first() else {
                 return null_unless(reply, (self.without_match)(self.path));
             };
-            if let Some((_, error)) = mismatch(*value) {
+            if let Some((_, error)) = unwanted(*value) {
                 return Err(error(self.path, value.kind()));
             }
             write(reply, *value);
@@ -152,8 +175,8 @@ impl Inspection<'_> {
         }
         reply.array(matches.len());
         for Match { value, .. } in matches {
-            match mismatch(value) {
-                Some(_) => reply.null(),
+            match unwanted(value) {
+                Some(_) => (self.write_mismatch)(reply),
                 None => write(reply, value),
             }
         }
@@ -172,11 +195,10 @@ fn no_normalized_match(path: &[u8]) -> Option<CommandError> {
 /// JSON.TYPE
 pub(super) fn kind(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let start = ctx.reply.len();
-    if ctx.reply.is_resp3() {
+    if ctx.reply.is_resp3() && !ctx.speaks_valkey() {
         ctx.reply.array(1);
     }
-    let path = path_at(args, 2);
-    Inspection { path, wants: None, without_key: |_| None, without_match: |_| None }
+    Inspection::of(path_at(args, 2))
         .run(ctx, args.at(1), |reply, value| reply.bulk(value.kind().name().as_bytes()))
         .inspect_err(|_| ctx.reply.truncate(start))
 }
@@ -184,10 +206,9 @@ pub(super) fn kind(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Com
 /// JSON.STRLEN
 pub(super) fn strlen(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let inspection = Inspection {
-        path: path_at(args, 2),
         wants: Some((Type::String, |_, found| wrong_value("string", found.name()))),
-        without_key: no_key_for_jsonpath,
         without_match: no_normalized_match,
+        ..Inspection::of_request(ctx, args, no_key_for_jsonpath)
     };
     inspection.run(ctx, args.at(1), |reply, it| reply.count(it.as_str().map_or(0, |it| it.len())))
 }
@@ -195,15 +216,14 @@ pub(super) fn strlen(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, C
 /// JSON.ARRLEN
 pub(super) fn arrlen(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let inspection = Inspection {
-        path: path_at(args, 2),
-        wants: Some((Type::Array, |path, _| no_match(path, " or not an array"))),
-        without_key: no_key_for_jsonpath,
+        wants: Some((Type::Array, |path, _| mismatch(path, " or not an array"))),
         without_match: |path| Some(no_match(path, "")),
+        ..Inspection::of_request(ctx, args, no_key_for_jsonpath)
     };
     inspection.run(ctx, args.at(1), |reply, array| reply.count(array.len()))
 }
 
-/// JSON.ARRINDEX. A start beyond the array means its last element, and an end of 0 means no end.
+/// JSON.ARRINDEX. A start beyond the array means its last element, and an end of 0 means no end. In Valkey, so does -1.
 pub(super) fn arrindex(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let wanted = json::parse(args.at(3)).map_err(coded)?;
     let bound = |at| args.get(at).map_or(Ok(0), |_| integer_at(args, at));
@@ -211,16 +231,17 @@ pub(super) fn arrindex(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome,
     if args.len() > 6 {
         return Err(CommandError::arity("json.arrindex"));
     }
+    let is_open = end == 0 || end == -1 && ctx.speaks_valkey();
     let inspection = Inspection {
-        path: args.at(2),
         wants: Some((Type::Array, |_, found| wrong_value("array", found.name()))),
         without_key: |path| Some(no_match(path, "")),
         without_match: no_normalized_match,
+        ..Inspection::of(args.at(2))
     };
     inspection.run(ctx, args.at(1), |reply, array| {
         let len = array.len();
         let start = position_of(start, len).min(len.saturating_sub(1));
-        let end = if end == 0 { len } else { position_of(end, len) };
+        let end = if is_open { len } else { position_of(end, len) };
         let mut elements = (start..end).zip(array.children_from(start));
         match elements.find(|(_, element)| element.value.equals(wanted.node())) {
             Some((at, _)) => reply.count(at),
@@ -231,23 +252,27 @@ pub(super) fn arrindex(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome,
 
 /// JSON.OBJLEN
 pub(super) fn objlen(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
-    let inspection = Inspection {
-        path: path_at(args, 2),
+    let without_key =
+        |it: &[u8]| (!Path::is_legacy_text(it)).then(|| no_match(it, " or not an object"));
+    let mut inspection = Inspection {
         wants: Some((Type::Object, |_, found| wrong_value("object", found.name()))),
-        without_key: |it| (!Path::is_legacy_text(it)).then(|| no_match(it, " or not an object")),
-        without_match: |_| None,
+        ..Inspection::of_request(ctx, args, without_key)
     };
+    if ctx.speaks_valkey() {
+        inspection.without_match = no_normalized_match;
+    }
     inspection.run(ctx, args.at(1), |reply, object| reply.count(object.len()))
 }
 
 /// JSON.OBJKEYS
 pub(super) fn objkeys(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
-    let inspection = Inspection {
-        path: path_at(args, 2),
-        wants: Some((Type::Object, |it, _| no_match(&Path::normalized(it), " or not an object"))),
-        without_key: no_key_for_jsonpath,
-        without_match: |_| None,
+    let mut inspection = Inspection {
+        wants: Some((Type::Object, |it, _| mismatch(&Path::normalized(it), " or not an object"))),
+        ..Inspection::of_request(ctx, args, no_key_for_jsonpath)
     };
+    if ctx.speaks_valkey() {
+        inspection.write_mismatch = |reply| reply.array(0);
+    }
     inspection.run(ctx, args.at(1), |reply, object| {
         reply.array(object.len());
         object.children().for_each(|member| reply.bulk(&json::unquote(member.name)));
@@ -256,20 +281,23 @@ pub(super) fn objkeys(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, 
 
 /// JSON.RESP
 pub(super) fn resp(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
-    let path = path_at(args, 2);
-    Inspection { path, wants: None, without_key: |_| None, without_match: no_normalized_match }.run(
+    let is_valkey = ctx.speaks_valkey();
+    Inspection { without_match: no_normalized_match, ..Inspection::of(path_at(args, 2)) }.run(
         ctx,
         args.at(1),
-        write_resp,
+        |reply, value| write_resp(reply, value, is_valkey),
     )
 }
 
-fn write_resp(reply: &mut Reply<'_>, value: Node<'_>) {
+fn write_resp(reply: &mut Reply<'_>, value: Node<'_>, is_valkey: bool) {
     if let Some(string) = value.as_str() {
         return reply.bulk(&string);
     }
     if let Some(number) = value.as_number() {
-        return reply_number(reply, number);
+        return match number {
+            Number::Unsigned(_) | Number::Float(_) if is_valkey => reply.bulk(&value.text()),
+            _ => reply_number(reply, number),
+        };
     }
     if let Some(boolean) = value.as_bool() {
         return reply.simple(if boolean { "true" } else { "false" });
@@ -278,13 +306,17 @@ fn write_resp(reply: &mut Reply<'_>, value: Node<'_>) {
         return reply.null();
     }
     let is_object = value.kind() == Type::Object;
-    reply.array(1 + value.len() * if is_object { 2 } else { 1 });
+    // Valkey gives each member an array of its own.
+    reply.array(1 + value.len() * if is_object && !is_valkey { 2 } else { 1 });
     reply.simple(if is_object { "{" } else { "[" });
     for child in value.children() {
+        if is_object && is_valkey {
+            reply.array(2);
+        }
         if is_object {
             reply.bulk(&json::unquote(child.name));
         }
-        write_resp(reply, child.value);
+        write_resp(reply, child.value, is_valkey);
     }
 }
 
@@ -296,14 +328,16 @@ pub(super) fn debug(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Co
         ctx.reply.bulk(b"HELP                - this list");
         return Ok(Outcome::Done);
     }
+    if let Some(name) = ["FIELDS", "DEPTH"].into_iter().find(|name| args.is(1, name)) {
+        return Err(CommandError::new(format!("ERR Larder does not support JSON.DEBUG {name}")));
+    }
     if !args.is(1, "MEMORY") {
         return Err(CommandError::text("ERR unknown subcommand - try `JSON.DEBUG HELP`"));
     }
     let key = args.get(2).ok_or_else(|| CommandError::arity("json.debug"))?;
     let path = path_at(args, 3);
-    if ctx.keys.contains(key) {
-        let without_match = no_normalized_match;
-        return Inspection { path, wants: None, without_key: |_| None, without_match }.run(
+    if ctx.speaks_valkey() || ctx.keys.contains(key) {
+        return Inspection { without_match: no_normalized_match, ..Inspection::of(path) }.run(
             ctx,
             key,
             |reply, value| reply.count(value.size()),

@@ -6,9 +6,10 @@ use larder_protocol::reply::Reply;
 use larder_store::json::{Change, Node, Number, Path, Type};
 
 use super::{
-    Limits, NO_KEY, check_reply_format, coded, commit, integer_at, no_match, parse_path, path_at,
-    position_of, refusal, reply_number, wrong_key, wrong_value,
+    Limits, NO_KEY, check_reply_format, coded, commit, integer_at, mismatch, no_match, parse_path,
+    path_at, position_of, refusal, reply_number, wrong_key, wrong_value,
 };
+use crate::error::ValkeyCode;
 use crate::{Args, CommandError, Context, Outcome};
 
 const NOT_AN_ARRAY: &str = " or not an array";
@@ -94,9 +95,15 @@ impl<'b> Target<'b> {
     }
 
     fn last(&self, answers: Vec<Option<Answer>>, or: &str) -> Result<Answer, CommandError> {
+        let error = error_for(&answers);
         let last = answers.into_iter().flatten().next_back();
-        last.ok_or_else(|| no_match(&Path::normalized(self.path), or))
+        last.ok_or_else(|| error(&Path::normalized(self.path), or))
     }
+}
+
+/// Makes the error of a legacy path, if none of these matches has an answer.
+fn error_for(answers: &[Option<Answer>]) -> fn(&[u8], &str) -> CommandError {
+    if answers.is_empty() { no_match } else { mismatch }
 }
 
 impl Answer {
@@ -168,13 +175,20 @@ fn calculate(
         result.write(&mut text);
         Ok(Some(replace(text, Answer::Number(result))))
     })?;
-    if ctx.reply.is_resp3() {
+    let is_valkey = ctx.speaks_valkey();
+    if ctx.reply.is_resp3() && !is_valkey {
         reply_all(&mut ctx.reply, answers);
         return Ok(Outcome::Done);
     }
     let mut text = Vec::new();
     let write = |answer, text: &mut Vec<u8>| match answer {
-        Some(Answer::Number(number)) => number.write(text),
+        Some(Answer::Number(number)) => {
+            number.write(text);
+            // Valkey answers a whole number without a fraction.
+            if is_valkey && text.ends_with(b".0") {
+                text.truncate(text.len() - 2);
+            }
+        }
         _ => text.extend(b"null"),
     };
     if Path::is_legacy_text(target.path) {
@@ -253,9 +267,10 @@ pub(super) fn arrappend(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome
         Ok(Update { change, answer: Answer::Count(len + values.len()) })
     })?;
     // This one error quotes a legacy path as it was written.
+    let error = error_for(&answers);
     target
         .reply(&mut ctx.reply, answers, NOT_AN_ARRAY)
-        .map_err(|_| no_match(target.path, NOT_AN_ARRAY))
+        .map_err(|_| error(target.path, NOT_AN_ARRAY))
 }
 
 /// JSON.ARRINSERT
@@ -265,7 +280,8 @@ pub(super) fn arrinsert(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome
     let target = Target { depth, ..Target::of(args, "json.arrinsert") };
     let answers = update_arrays(ctx, &target, &|_, len| {
         if index.unsigned_abs() > len as u64 {
-            return Err(CommandError::data("ERR index out of bounds"));
+            return Err(CommandError::data("ERR index out of bounds")
+                .in_valkey(ValkeyCode::OutOfBoundaries));
         }
         let at = position_of(index, len);
         let change = Some(Change::Splice(at..at, Cow::Borrowed(&text)));

@@ -7,10 +7,12 @@ use larder_store::json::{Budget, Change, Edits, Match, Node, Parsed, Path, Type}
 use larder_store::value::module::json::Document;
 use larder_store::{Deadline, EventClass, Typed, WrongType};
 
-use super::{Limits, NO_KEY, commit, parse_path, path_at, refusal, wrong_key};
+use super::{Limits, NO_KEY, commit, no_match, parse_path, path_at, refusal, wrong_key};
+use crate::error::ValkeyCode;
 use crate::{Args, CommandError, Context, Outcome};
 
-const NOT_AT_ROOT: CommandError = CommandError::data("ERR new objects must be created at the root");
+const NOT_AT_ROOT: CommandError =
+    CommandError::data("ERR new objects must be created at the root").in_valkey(ValkeyCode::Syntax);
 
 /// How a value is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -96,6 +98,8 @@ fn write(
     };
     if is_written {
         ctx.reply.ok()
+    } else if mode == Mode::Set && ctx.speaks_valkey() {
+        return Err(no_match(path, ""));
     } else {
         ctx.reply.null()
     }
@@ -127,7 +131,8 @@ fn plan<'v>(
         _ if !path.is_static() => return Err(CommandError::data("Err wrong static path")),
         _ if is_found => return Ok(None),
         _ if path.ends_with_index() => {
-            return Err(CommandError::data("ERR array index out of range"));
+            return Err(CommandError::data("ERR array index out of range")
+                .in_valkey(ValkeyCode::OutOfBoundaries));
         }
         _ => match path.addition(root, &value.text, budget).map_err(refusal)? {
             Some((parent, change)) => edits.push(&parent, change, value.depth).map_err(refusal)?,

@@ -1,6 +1,6 @@
 //! Rows: databases, notifications, slow log, latency. They must never know sessions.
 
-use super::super::values::Permission;
+use super::super::values::{ModuleDialect, Permission};
 use super::{Announced, INT, Kind, LONG, NO_MODULES, NO_SCRIPTS, Row};
 
 /// The versions of Redis that a server may announce. Nodes that forward SCAN rely on at least 7.4 in HELLO.
@@ -103,10 +103,16 @@ pub(super) static ROWS: &[Row] = &[
     )
     .alias("lua-time-limit"),
     Row::new(
+        "module-dialect",
+        Kind::Choice(ModuleDialect::NAMES),
+        "auto",
+        "Whether search and JSON reply like the modules of Redis or of Valkey. `valkey` also adds `valkey_version` to INFO. With `auto`, the client library GLIDE gets Valkey's replies.",
+    ),
+    Row::new(
         "search-default-dialect",
         Kind::Integer(1, 4),
         "1",
-        "The dialect of FT.SEARCH and FT.AGGREGATE, unless a query has the option DIALECT.",
+        "The query grammar of FT.SEARCH and FT.AGGREGATE, unless a query has the option DIALECT. With 1, a query that this grammar refuses is read in dialect 2.",
     ),
     Row::new(
         "search-timeout",

@@ -33,6 +33,17 @@ choice! {
     }
 }
 choice! {
+    /// `module-dialect`: whose replies the search and JSON commands give.
+    ModuleDialect {
+        /// The client's library decides.
+        Auto = "auto",
+        /// Those of Redis's modules.
+        Redis = "redis",
+        /// Those of Valkey's modules.
+        Valkey = "valkey",
+    }
+}
+choice! {
     /// `protected-mode`: which clients are served while the default user needs no password.
     ProtectedMode {
         /// Only those on this machine.

@@ -145,6 +145,7 @@ impl Field {
             ("NOINDEX", Text { .. } | Tag { .. } | Numeric | Geo) => self.is_indexed = false,
             ("INDEXEMPTY", Text { .. } | Tag { .. }) => self.indexes_empty = true,
             ("WITHSUFFIXTRIE", Text { .. } | Tag { .. }) => self.has_suffix_trie = true,
+            ("NOSUFFIXTRIE", Text { .. }) => self.has_suffix_trie = false,
             ("NOSTEM", Text { stems, .. }) => *stems = false,
             ("WEIGHT", Text { weight, .. }) => *weight = words.number("WEIGHT")?.max(0.0),
             ("PHONETIC", Text { .. }) => return Err(Error::unsupported("PHONETIC matching")),

@@ -1,10 +1,11 @@
 //! No input makes a parser or a decoder panic, and whatever is accepted runs.
 
+use larder_base::modules::Dialect;
 use larder_base::rng::Rng;
 use larder_protocol::{Reply, Version};
 
 use super::{Store, flat_reply, words};
-use crate::{Change, Definition, Kind, Partial, Summary, Verb, write_info};
+use crate::{Change, Definition, InfoScope, Kind, Partial, Summary, Verb, write_info};
 
 const SCHEMA: &str = "SCHEMA t TEXT SORTABLE INDEXEMPTY g TAG INDEXMISSING n NUMERIC p GEO v VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE";
 
@@ -51,12 +52,15 @@ fn any_definition_is_stored_or_refused() {
         );
         if let Ok(Change::Create(definition)) = Change::parse(Verb::Create, &words(&line)) {
             assert_eq!(Definition::decode(&definition.encode()).as_ref(), Ok(&definition));
-            write_info(
-                b"i",
-                &definition.schema,
-                &Summary::default(),
-                &mut Reply::new(&mut Vec::new(), Version::Resp3),
-            );
+            for dialect in [Dialect::Redis, Dialect::Valkey] {
+                write_info(
+                    (b"i", &definition.schema),
+                    &[Summary::default()],
+                    InfoScope::Whole,
+                    dialect,
+                    &mut Reply::new(&mut Vec::new(), Version::Resp3),
+                );
+            }
             accepted += 1;
         }
     }

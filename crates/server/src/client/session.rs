@@ -22,6 +22,7 @@ use larder_store::DbIndex;
 use larder_store::view::HeldSlots;
 
 use super::depends::Depends;
+use super::dialect::Audience;
 use super::names::Names;
 use super::queued::Queued;
 use super::relay::Relay;
@@ -65,6 +66,8 @@ pub struct Session {
     pub name: Vec<u8>,
     /// CLIENT SETINFO.
     pub lib: (Vec<u8>, Vec<u8>),
+    /// What decides its dialect of search and JSON.
+    pub audience: Audience,
     /// The open transaction.
     pub multi: Option<Multi>,
     /// WATCH.
@@ -411,6 +414,7 @@ impl Session {
             version: Version::Resp2,
             name: Vec::new(),
             lib: (Vec::new(), Vec::new()),
+            audience: Audience::default(),
             multi: None,
             watches: Watches::default(),
             waiting: None,

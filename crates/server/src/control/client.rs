@@ -17,6 +17,7 @@ use super::connection::{BAD_NAME, valid_name};
 use super::valkey_fields::client_line;
 use super::{ON_ALL_NODES, named};
 use crate::client::connection::Client;
+use crate::client::dialect::{Audience, Library};
 use crate::client::session::ReplyMode;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::node::worker_messages::WorkerMessage;
@@ -330,6 +331,9 @@ fn set_info(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
         )));
     }
     *field = value.to_vec();
+    if let Audience::Client(library) = &mut call.session.audience {
+        *library = Library::named(&call.session.lib.0);
+    }
     call.reply().ok();
     Ok(())
 }

@@ -271,7 +271,7 @@ fn hello(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     }
     call.session.version = version;
     let is_sentinel = call.session.port == PortRole::Sentinel;
-    let id = call.session.id;
+    let (id, dialect) = (call.session.id, call.dialect());
     let mode = if call.sees_cluster() { "cluster" } else { "standalone" };
     let follows = call.session.port == PortRole::Reader
         || call.runner.server.replication.is_replica() && call.session.via != Via::Forwarding;
@@ -298,7 +298,7 @@ fn hello(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     text(&mut reply, "mode", mode);
     text(&mut reply, "role", if follows { "replica" } else { "master" });
     reply.bulk(b"modules");
-    super::modules::list(&mut reply);
+    super::modules::list(dialect, &mut reply);
     if !zone.is_empty() {
         text(&mut reply, "availability_zone", zone);
     }

@@ -1,6 +1,6 @@
 //! MODULE: the modules whose commands are built in. Clients look for them before they use JSON or Bloom filters.
 
-use larder_base::modules::PROVIDED;
+use larder_base::modules::{Dialect, PROVIDED};
 use larder_commands::rules::Rules;
 use larder_commands::{Command, Draft, Flags, Group};
 use larder_protocol::reply::Reply;
@@ -20,7 +20,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
         ..MODULES.with(Rules::LOCAL)
     },
     |session, _| {
-        list(&mut session.reply());
+        list(session.dialect(), &mut session.reply());
         Ok(())
     },
 )];
@@ -39,12 +39,13 @@ const MODULE: &[Command] = &[
 ];
 
 /// Writes the list that MODULE LIST and HELLO share.
-pub(super) fn list(reply: &mut Reply<'_>) {
+pub(super) fn list(dialect: Dialect, reply: &mut Reply<'_>) {
     reply.array(PROVIDED.len());
     for module in PROVIDED {
         reply.map(4);
         reply.bulk(b"name");
-        reply.bulk(module.name.as_bytes());
+        let name = if dialect == Dialect::Valkey { module.valkey_name } else { module.name };
+        reply.bulk(name.as_bytes());
         reply.bulk(b"ver");
         reply.integer(module.version);
         reply.bulk(b"path");

@@ -6,15 +6,18 @@ pub mod definitions;
 pub mod parts;
 pub mod queries;
 
+use larder_base::modules::Dialect;
 use larder_commands::rules::{Forwarding, IndexChange, Replay, Route, Rules, SearchForm};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
-use larder_search::{Definition, Kind, Summary, write_info, write_name};
+use larder_search::{
+    Definition, Error, InfoScope, Kind, Summary, begin_set, write_info, write_name,
+};
 
 use self::definitions::{run, run_unless_done};
+use crate::client::session::Via;
 use crate::control::all_slots;
 use crate::dispatch::runner::{Call, ControlCommand};
-use crate::search::INDEXED;
-use crate::search::LiveIndex;
+use crate::search::{INDEXED, LiveIndex, fault};
 
 const SEARCH: Draft = Command { since: "0.2.0", ..Command::control(Group::Search) };
 const READ: Draft = Command { flags: Flags::READONLY.or(Flags::MODULE), ..SEARCH };
@@ -34,7 +37,9 @@ const fn on_all_slots(form: SearchForm) -> Rules {
 }
 
 /// The reply of FT.INFO for a missing index. Clients match this text.
-pub const UNKNOWN_INDEX: CommandError = CommandError::text("Unknown index name");
+pub fn unknown_index(name: &[u8], dialect: Dialect) -> CommandError {
+    fault(Error::missing_index("Unknown index name", name).in_dialect(dialect))
+}
 
 const QUERY_COST: &str =
     "O(N) where N is the number of keys that match. KNN in a graph takes about O(log N).";
@@ -146,9 +151,9 @@ pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
         Command {
             name: "ft.info",
-            arity: 2,
+            arity: -2,
             summary: "Describes a search index.",
-            usage: "index",
+            usage: "index [LOCAL | PRIMARY | CLUSTER]",
             ..READ.with(on_all_slots(SearchForm::Info))
         },
         info,
@@ -201,12 +206,16 @@ pub const COMMANDS: &[ControlCommand] = &[
 ];
 
 fn info(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    if !all_slots::has_all_keys(call, INDEXED, args)? {
+    let (server, dialect) = (call.runner.server, call.dialect());
+    let scope = InfoScope::parse(args.from(2), server.cluster.is_on()).map_err(fault)?;
+    // To a client of the forwarding port, the whole cluster is one node.
+    let is_local = scope == InfoScope::Local && call.session.via == Via::Direct;
+    if !is_local && !all_slots::has_all_keys(call, INDEXED, args)? {
         return Ok(());
     }
-    let index = call.runner.server.search.find(args.at(1)).ok_or(UNKNOWN_INDEX)?;
+    let index = server.search.find(args.at(1)).ok_or_else(|| unknown_index(args.at(1), dialect))?;
     let summary = visible_summary(call, &index, args.at(1));
-    write_info(&index.name, &index.schema, &summary, &mut call.reply());
+    write_info((&index.name, &index.schema), &[summary], scope, dialect, &mut call.reply());
     Ok(())
 }
 
@@ -221,8 +230,9 @@ fn visible_summary(call: &Call<'_, '_, '_>, index: &LiveIndex, name: &[u8]) -> S
 
 fn list(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     let all = call.runner.server.search.all();
+    let dialect = call.dialect();
     let mut reply = call.reply();
-    reply.set(all.len());
+    begin_set(all.len(), dialect, &mut reply);
     all.iter().for_each(|index| write_name(&index.name, &mut reply));
     Ok(())
 }

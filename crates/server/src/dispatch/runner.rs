@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use larder_base::modules::Dialect;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_commands::{Args, Command, CommandError};
@@ -137,6 +138,11 @@ impl<'w> Call<'_, 'w, '_> {
     /// The reply being written.
     pub fn reply(&mut self) -> Reply<'_> {
         Reply::new(&mut self.session.out, self.session.version)
+    }
+
+    /// Whose replies the client expects of search and JSON.
+    pub fn dialect(&self) -> Dialect {
+        self.runner.server.dialects.of(self.session.audience)
     }
 
     /// Locks the slots of these keys. `None` if somebody holds one of them for long: the command then comes again, and others of its

@@ -481,6 +481,7 @@ pub fn caller(server: &Server, session: &Session) -> Caller {
         reply_max: server.reply_max(session),
         lacks_memory: session.running.lacks_memory,
         write_refusal: gates::write_refusal(server),
+        dialect: server.dialects.of(session.audience),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use larder_base::modules::Dialect;
 use larder_base::time::Millis;
 use larder_commands::rules::{Replay, SearchForm};
 use larder_commands::{Args, CommandError};
@@ -11,15 +12,15 @@ use larder_forward::part::Needs;
 use larder_forward::plan::Planner;
 use larder_forward::request::Request;
 use larder_protocol::{Reply, Version};
-use larder_search::{Change, Error, Kind, Partial, Summary, write_info};
+use larder_search::{Change, Error, InfoScope, Kind, Partial, Summary, write_info};
 
 use super::Turn;
 use crate::client::connection::Client;
 use crate::control::search::parts::{PART, PURGE, Task, split_summary};
-use crate::control::search::{UNKNOWN_INDEX, cursors, definitions, queries};
+use crate::control::search::{cursors, definitions, queries, unknown_index};
 use crate::search::INDEXED;
 use crate::search::cursors::{Opening, may_hold};
-use crate::search::{LiveIndex, stored};
+use crate::search::{LiveIndex, fault, stored};
 use crate::server::held_settings::indexes;
 
 /// The plan for a request. A query with a TIMEOUT brings its `deadline` forward.
@@ -38,11 +39,21 @@ pub fn plan(
     client.session.running.unfinished = None;
     let args = request.args;
     let index = turn.server.search.find(args.at(1));
-    let dialect = turn.server.node.config().search_default_dialect;
+    let dialect = turn.server.dialects.of(client.session.audience);
+    let mut query_dialect = turn.server.node.config().search_default_dialect;
     let usual_deadline = *deadline;
     let mut query = |kind| {
-        let index = index.clone().ok_or_else(|| queries::no_such_index(kind, args.at(1)))?;
-        let query = queries::parse(turn.server, kind, &index, args.from(2), dialect)?;
+        let index =
+            index.clone().ok_or_else(|| queries::no_such_index(kind, args.at(1), dialect))?;
+        let query = queries::parse(
+            turn.server,
+            &client.session,
+            kind,
+            &index,
+            args.from(2),
+            query_dialect,
+        )?;
+        query_dialect = query.query_dialect;
         if let Some(limit) = query.timeout_ms.filter(|limit| *limit > 0) {
             let limit = i64::try_from(limit).unwrap_or(i64::MAX);
             *deadline = turn.now.saturating_add(limit).min(*deadline);
@@ -67,8 +78,14 @@ pub fn plan(
                 .ok_or(cursors::NOT_FOUND);
         }
         SearchForm::Info => {
-            let index = index.ok_or(UNKNOWN_INDEX)?;
-            (Arc::clone(&index), PART, Task::Summary, sum_figures(index, planner.version))
+            let scope = InfoScope::parse(args.from(2), true).map_err(fault)?;
+            let index = index.ok_or_else(|| unknown_index(args.at(1), dialect))?;
+            (
+                Arc::clone(&index),
+                PART,
+                Task::Summary,
+                sum_figures(index, scope, dialect, planner.version),
+            )
         }
         SearchForm::Drop => {
             let Replay::Index(kind) = request.row.rules.replay else {
@@ -92,12 +109,12 @@ pub fn plan(
     let version = indexes::version(turn.server, &index.name).to_string();
     let head = [task.word(), &index.name, version.as_bytes()];
     let mut words: Vec<_> = head.iter().chain(args.from(1)).map(|word| word.to_vec()).collect();
-    if dialect != 1 && matches!(form, SearchForm::Search | SearchForm::Aggregate) {
-        // All shards must read the query alike. The client's own DIALECT comes later, and so overrides this one.
+    if query_dialect != 1 && matches!(form, SearchForm::Search | SearchForm::Aggregate) {
+        // All shards must read the query alike.
         let after_query = head.len() + 2;
         words.splice(
             after_query..after_query,
-            [b"DIALECT".to_vec(), dialect.to_string().into_bytes()],
+            [b"DIALECT".to_vec(), query_dialect.to_string().into_bytes()],
         );
     }
     let shards = (planner.topology, turn.server.node.engine.keyspace.is_unsharded(INDEXED));
@@ -123,15 +140,17 @@ fn merge_results(
     })
 }
 
-fn sum_figures(index: Arc<LiveIndex>, version: Version) -> Ending {
+fn sum_figures(
+    index: Arc<LiveIndex>,
+    scope: InfoScope,
+    dialect: Dialect,
+    version: Version,
+) -> Ending {
     ending(version, move |results, reply| {
         // A node reports all its keys, however often it was asked for further slots.
         let by_node: BTreeMap<_, _> = results.iter().map(|result| split_summary(result)).collect();
-        let mut sum = Summary::default();
-        for encoded in by_node.into_values() {
-            sum.add(&Summary::decode(encoded)?);
-        }
-        write_info(&index.name, &index.schema, &sum, reply);
+        let nodes: Vec<_> = by_node.into_values().map(Summary::decode).collect::<Result<_, _>>()?;
+        write_info((&index.name, &index.schema), &nodes, scope, dialect, reply);
         Ok(())
     })
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use larder_base::hash::KeyHasher;
 
+use crate::client::dialect::VALKEY_VERSION;
 use crate::observe::metric::Metric;
 use crate::observe::metric::Unit::{
     Bytes, Days, Flag, KibPerSecond, Microseconds, Milliseconds, Number, PerSecond, Percentage,
@@ -27,6 +28,11 @@ pub const SERVER: &[Metric] = &[
         Word(s.options.info_redis_version)
     }),
     Metric::text("server_name", "The name of the product.", |_| Word("larder")),
+    Metric::text(
+        "valkey_version",
+        "The Valkey version whose behaviour clients may expect. `module-dialect` decides which clients see it.",
+        |s| if s.shows_valkey_version { Word(VALKEY_VERSION) } else { Absent },
+    ),
     Metric::text("larder_version", "The version of Larder.", |_| Word(env!("CARGO_PKG_VERSION"))),
     Metric::text("redis_git_sha1", "Commit of the source; builds do not look it up.", |_| {
         Word("00000000")

@@ -93,7 +93,10 @@ impl Server {
 /// transaction or script in the exclusive section.
 pub fn snapshot<'w>(call: &Call<'_, 'w, '_>) -> Snapshot<'w> {
     report_if_exclusive(call);
-    Snapshot::of_reports(call.runner.server, call.runner.now)
+    let server = call.runner.server;
+    let mut snapshot = Snapshot::of_reports(server, call.runner.now);
+    snapshot.shows_valkey_version = server.dialects.shows_valkey_version(call.session.audience);
+    snapshot
 }
 
 fn report_if_exclusive(call: &Call<'_, '_, '_>) {

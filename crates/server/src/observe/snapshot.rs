@@ -23,6 +23,8 @@ pub struct Snapshot<'s> {
     pub server: &'s Server,
     /// Its options.
     pub options: Arc<Config>,
+    /// Its reader expects a version of Valkey.
+    pub shows_valkey_version: bool,
     /// When it was taken.
     pub now: Millis,
     /// Counts of all workers.
@@ -131,6 +133,7 @@ impl<'s> Snapshot<'s> {
         Snapshot {
             server,
             options: server.node.config(),
+            shows_valkey_version: false,
             now,
             stats,
             rates,

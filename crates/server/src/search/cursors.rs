@@ -76,7 +76,7 @@ impl Opening {
         let tag = self.node.as_ref().map_or(0, tag);
         let draw_id = || (tag << RANDOM_BITS | self.rng.below(1 << RANDOM_BITS)).cast_signed();
         let batch = self.cursors.lock().open(cursor, self.bytes_max, draw_id)?;
-        batch.write(reply);
+        batch.write(request.reply_dialect, reply);
         Ok(())
     }
 }

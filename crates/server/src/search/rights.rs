@@ -4,10 +4,12 @@
 use std::sync::Arc;
 
 use larder_acl::{CommandId, Databases, KeyUse, User};
+use larder_base::modules::Dialect;
 use larder_commands::{Args, CommandError};
 use larder_engine::registry::Entry;
 use larder_search::{Change, Definition, shown};
 
+use super::fault;
 use crate::client::session::Session;
 
 /// A client's change with the rights of its user. A cluster checks them again when it has the newest definitions.
@@ -17,6 +19,8 @@ pub struct Proposal {
     pub change: Change,
     /// `None` if the user may do everything.
     pub author: Option<Author>,
+    /// That of the client.
+    pub dialect: Dialect,
 }
 
 /// A limited user, and the command that it has sent.
@@ -29,14 +33,28 @@ pub struct Author {
 
 impl Proposal {
     /// The change that a session asks for with this request.
-    pub fn new(change: Change, session: &Session, entry: Entry, args: Args<'_>) -> Proposal {
+    pub fn new(
+        change: Change,
+        session: &Session,
+        dialect: Dialect,
+        entry: Entry,
+        args: Args<'_>,
+    ) -> Proposal {
         let user = session.login.user.clone().filter(|_| session.login.is_limited);
         let author = user.map(|user| Author {
             user,
             command: CommandId(entry.number(args)),
             argument: args.at(1).to_vec(),
         });
-        Proposal { change, author }
+        Proposal { change, author, dialect }
+    }
+
+    /// Makes the change in a list of all definitions.
+    ///
+    /// # Errors
+    /// The reply to the client, if the change does not fit them.
+    pub fn apply(&self, all: &mut Vec<Definition>) -> Result<(), CommandError> {
+        self.change.apply(all).map_err(|error| fault(error.in_dialect(self.dialect)))
     }
 
     /// The pattern of keys that the user would need for this change of these definitions, and lacks.

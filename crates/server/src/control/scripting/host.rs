@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use larder_acl::User;
+use larder_base::modules::Dialect;
 use larder_commands::cost::LONG_NANOS;
 use larder_commands::rules::Special;
 use larder_commands::{Args, CommandError, Flags, Run};
@@ -20,6 +21,7 @@ use super::Code;
 use super::busy_replies::BusyReplies;
 use super::memory::MemoryBudget;
 use crate::client::codec;
+use crate::client::dialect::Audience;
 use crate::client::rejection::{Redirect, Rejection, Unserved};
 use crate::client::session::{PortRole, Via};
 use crate::client::view::ClientView;
@@ -500,9 +502,11 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
         // Commands write to the client: what they say to a script is taken from there.
         let kept = std::mem::take(&mut call.session.out);
         let version = std::mem::replace(&mut call.session.version, reply.version());
+        let audience =
+            std::mem::replace(&mut call.session.audience, Audience::Fixed(Dialect::Redis));
         let failed = nested::run_alone(call, &request, Part::OfScript(self.copies));
         let said = std::mem::replace(&mut call.session.out, kept);
-        call.session.version = version;
+        (call.session.version, call.session.audience) = (version, audience);
         enter(call, &request, begun, failed, &said);
         self.memory.receive(said.len());
         reply.raw(&said);

@@ -36,7 +36,7 @@ pub(super) fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
     let cursors = server.search.cursors();
     let found = if reads {
         let batch = cursors.lock().read(id, &owner, count, now);
-        batch.map(|batch| batch.write(&mut call.reply())).ok_or(NOT_FOUND)
+        batch.map(|batch| batch.write(call.dialect(), &mut call.reply())).ok_or(NOT_FOUND)
     } else {
         let closed = cursors.lock().close(id, &owner, now);
         closed.map(|_| call.reply().ok()).ok_or(CommandError::text("Cursor does not exist"))

@@ -77,7 +77,8 @@ pub fn propose(
     let Some(entry) = server.node.engine.registry.find(args.at(0)) else {
         unreachable!("the command is running")
     };
-    let proposal = Proposal::new(change, client.session, entry, args);
+    let dialect = server.dialects.of(client.session.audience);
+    let proposal = Proposal::new(change, client.session, dialect, entry, args);
     let Some(pattern) = proposal.missing_pattern(&server.search.definitions()) else {
         return Ok(proposal);
     };
@@ -108,6 +109,8 @@ fn change(
     if server.node.engine.settings.in_cluster {
         return cluster::commit(call, args, proposal);
     }
+    // A refusal must have the words of the client's dialect.
+    proposal.apply(&mut server.search.definitions())?;
     if let Some(transaction) = &mut call.transaction {
         transaction.make_way(Flags::WRITE, INDEXED, true);
     }

@@ -173,7 +173,9 @@ fn compute(
     slots: &SlotSet,
 ) -> Result<Option<Vec<u8>>, CommandError> {
     let (server, name, words) = (call.runner.server, args.at(4), args.from(6));
-    let index = || server.search.find(name).ok_or_else(|| no_such_index(Kind::Search, args.at(6)));
+    let dialect = call.dialect();
+    let index =
+        || server.search.find(name).ok_or_else(|| no_such_index(Kind::Search, args.at(6), dialect));
     Ok(match task {
         Task::Query(kind) => {
             let done = run_local(call, kind, name, words, Some(slots))?;

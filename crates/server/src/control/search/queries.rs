@@ -10,6 +10,7 @@ use std::time::Duration;
 use larder_acl::{CommandId, KeyUse, User};
 use larder_base::Rng;
 use larder_base::limits::MIB;
+use larder_base::modules::Dialect;
 use larder_base::slot::Slot;
 use larder_base::time::Millis;
 use larder_cluster::SlotSet;
@@ -17,7 +18,7 @@ use larder_commands::cost::Estimate;
 use larder_commands::{Args, CommandError};
 use larder_engine::request::{self, OwnedArgs};
 use larder_search::limits::RESULT_BYTES_MAX;
-use larder_search::{Job, Kind, Next, Partial, Request, Scope, shown};
+use larder_search::{Error, Job, Kind, Next, Partial, Request, Scope, shown};
 use larder_store::keyspace::{Ahead, Located};
 use larder_store::{ExpiryMode, Keyspace, RecordRef};
 use smallvec::SmallVec;
@@ -80,8 +81,10 @@ pub(super) fn answer(
     match run_local(call, kind, args.at(1), args.from(1), None)? {
         Some((request, partial)) if request.has_cursor() => {
             let server = call.runner.server;
-            let index =
-                server.search.find(args.at(1)).ok_or_else(|| no_such_index(kind, args.at(1)))?;
+            let index = server
+                .search
+                .find(args.at(1))
+                .ok_or_else(|| no_such_index(kind, args.at(1), call.dialect()))?;
             let opening = opening(server, call.session, &index, call.runner.rng.next_u64());
             opening.reply(&request, vec![partial], &mut call.reply()).map_err(fault)
         }
@@ -90,12 +93,13 @@ pub(super) fn answer(
     }
 }
 
-/// Parses a query and its options, and gives it this node's limit of memory.
+/// Parses a query and its options, and gives it this node's limit of memory and the session's dialect.
 ///
 /// # Errors
 /// As [`Request::parse`].
 pub fn parse(
     server: &Server,
+    session: &Session,
     kind: Kind,
     index: &LiveIndex,
     words: &[&[u8]],
@@ -103,6 +107,7 @@ pub fn parse(
 ) -> Result<Request, CommandError> {
     let mut request = Request::parse(kind, &index.schema, words, dialect).map_err(fault)?;
     request.growth_bytes_max = result_bytes_max(server);
+    request.reply_dialect = server.dialects.of(session.audience);
     Ok(request)
 }
 
@@ -135,15 +140,16 @@ pub fn run_local(
     let (server, words) = (call.runner.server, Args::new(words));
     let paused = call.session.running.take_unfinished::<Paused>();
     let paused = paused.filter(|it| it.words == words.all() && it.slots.as_ref() == slots);
-    let index = server.search.find(name).ok_or_else(|| no_such_index(kind, words.at(0)))?;
+    let index =
+        server.search.find(name).ok_or_else(|| no_such_index(kind, words.at(0), call.dialect()))?;
     let (earlier, kept_words) = paused.map(|it| (it.query, it.words)).unzip();
     let mut query = match earlier {
         Some(query) if Arc::ptr_eq(&query.index, &index) => query,
         earlier => {
-            // The entry node of a cluster names its own default in each part, unless that is 1.
+            // The entry node of a cluster names the dialect of the query in each part, unless that is 1.
             let dialect =
                 if slots.is_some() { 1 } else { server.node.config().search_default_dialect };
-            let request = parse(server, kind, &index, words.from(1), dialect)?;
+            let request = parse(server, call.session, kind, &index, words.from(1), dialect)?;
             index.count_query(call.runner.now);
             let began = earlier.map_or_else(Instant::now, |query| query.began);
             Query {
@@ -201,11 +207,12 @@ pub fn run_local(
 }
 
 /// The reply of a query for a missing index. Clients match this text.
-pub fn no_such_index(kind: Kind, name: &[u8]) -> CommandError {
-    if kind == Kind::TagValues {
-        return CommandError::text("Unknown Index name");
-    }
-    CommandError::new(format!("{}: no such index", shown(name)))
+pub fn no_such_index(kind: Kind, name: &[u8], dialect: Dialect) -> CommandError {
+    let text = match kind {
+        Kind::TagValues => "Unknown Index name".to_owned(),
+        Kind::Search | Kind::Aggregate => format!("{}: no such index", shown(name)),
+    };
+    fault(Error::missing_index(text, name).in_dialect(dialect))
 }
 
 impl Query {

@@ -7,8 +7,8 @@ use larder_settings::map::{ClusterId, MAP_BYTES_MAX};
 use larder_settings::{Edit, Key, Kind, Map, NodeName};
 
 use super::State;
+use crate::search::documents;
 use crate::search::rights::{Proposal, refusal};
-use crate::search::{documents, fault};
 use crate::server::Server;
 
 /// Indexes may fill the settings up to this size. The rest is kept for the operator's users and options.
@@ -48,7 +48,7 @@ pub fn edits(map: &Map, proposal: &Proposal) -> Result<Vec<Edit>, CommandError> 
         return Err(refusal(&pattern));
     }
     let mut after = before.clone();
-    proposal.change.apply(&mut after).map_err(fault)?;
+    proposal.apply(&mut after)?;
     let edit = |name: &[u8], value| Edit { key: Kind::INDEX.key(name), value };
     let changed = after.iter().filter(|new| !before.contains(new));
     changed.clone().try_for_each(|new| documents::check(&new.schema))?;
@@ -91,6 +91,7 @@ pub fn unsupported(member: &NodeName) -> String {
 
 #[cfg(test)]
 mod tests {
+    use larder_base::modules::Dialect;
     use larder_search::{Change, Verb};
 
     use super::*;
@@ -101,7 +102,11 @@ mod tests {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
             let edits = edits(
                 map,
-                &Proposal { change: Change::parse(verb, &words).unwrap(), author: None },
+                &Proposal {
+                    change: Change::parse(verb, &words).unwrap(),
+                    author: None,
+                    dialect: Dialect::Redis,
+                },
             )
             .ok()?;
             Some(map.edited(edits, [0; 40], 0, ClusterId::MIN))
