@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use larder_base::modules::Dialect;
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_protocol::token::Framer;
@@ -35,6 +36,8 @@ pub struct Profile {
     pub is_resp3: bool,
     /// CLIENT NO-TOUCH.
     pub no_touch: bool,
+    /// The dialect of search and JSON.
+    pub dialect: Dialect,
     /// The client uses the reader port.
     pub is_reader: bool,
     /// The options of CLIENT TRACKING ON, if the client tracks keys.
@@ -102,6 +105,8 @@ enum Step {
     Tracking {
         is_resp3: bool,
     },
+    /// A node that lacks or refuses it keeps its own dialect.
+    Dialect,
     Other,
 }
 
@@ -213,6 +218,9 @@ impl Link {
         if profile.no_touch {
             self.add_step(Step::Other, &[b"CLIENT", b"NO-TOUCH", b"ON"]);
         }
+        if profile.dialect != Dialect::Redis {
+            self.add_step(Step::Dialect, &dialect_request(profile.dialect));
+        }
         if let Some(options) = &profile.tracking {
             self.add_step(
                 Step::Tracking { is_resp3: profile.is_resp3 },
@@ -252,6 +260,9 @@ impl Link {
             if let Some(options) = &new.tracking {
                 change(&tracking_request(options));
             }
+        }
+        if old.dialect != new.dialect {
+            self.tell(&dialect_request(new.dialect), now);
         }
     }
 
@@ -630,6 +641,7 @@ impl Link {
                 return Err(LinkError::Loading(text_of(reply)));
             }
             Step::Streams => return Err(LinkError::NoTrunk),
+            Step::Dialect => return Ok(()),
             // Redis and Valkey lack the command. The link then keeps its own user.
             Step::Forwarding { .. } if reply.starts_with(b"-ERR ") => return Ok(()),
             Step::Forwarding { is_own_user: true } => return Ok(()),
@@ -645,6 +657,10 @@ impl Link {
             "ERR Node {node} refuses forwarded requests: {text}. {cure}"
         )))
     }
+}
+
+fn dialect_request(dialect: Dialect) -> [&'static [u8]; 3] {
+    [b"CLIENT", b"CAPA", dialect.capability().as_bytes()]
 }
 
 fn tracking_request(options: &[Vec<u8>]) -> Vec<&[u8]> {

@@ -6,6 +6,7 @@ mod import_guard;
 mod listing;
 mod tracking;
 
+use larder_base::modules::Dialect;
 use larder_commands::rules::{ClientsForm, Forwarding, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_forward::trunk::{FINAL, Unblock};
@@ -89,7 +90,7 @@ const CLIENT: &[Command] = &[
         since: "8.0.0",
         summary: "Announces capabilities of the client to the server.",
         usage: "capability [capability ...]",
-        ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort))
+        ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort).and(Special::Auxiliary))
     },
     super::forwarding::ROW,
     Command {
@@ -276,6 +277,9 @@ fn client(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
             // Capabilities that are not known yet are passed over, so that newer clients may name them.
             if (2..args.len()).any(|at| args.is(at, "REDIRECT")) {
                 call.session.modes.redirects = true;
+            }
+            if let Audience::Fixed(dialect) = &mut call.session.audience {
+                *dialect = Dialect::of_capability(args.at(2)).unwrap_or(*dialect);
             }
             call.reply().ok();
         }

@@ -1,12 +1,14 @@
 //! CLIENT FORWARDING, with which another node opens a link for the requests of its clients, and CLIENT SUBSCRIBERS, which it
 //! sends on such a link.
 
+use larder_base::modules::Dialect;
 use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_forward::census;
 use larder_forward::trunk::STANDS_BY;
 
 use crate::client::connection::Departure;
+use crate::client::dialect::Audience;
 use crate::client::session::Via;
 use crate::dispatch::runner::Call;
 
@@ -73,6 +75,7 @@ pub fn begin(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
     }
     call.session.log_in(user.clone());
     call.session.via = Via::Link;
+    call.session.audience = Audience::Fixed(Dialect::Redis);
     // Closing a link would fail the requests of all clients that share it.
     call.session.modes.no_evict = true;
     call.reply().simple(if is_trunk { STANDS_BY } else { "OK" });

@@ -123,6 +123,7 @@ impl Forwarder {
                 && (profile.tracking.is_none() || session.tracker.is_some())
                 && profile.db == session.db.0
                 && profile.no_touch == session.modes.no_touch
+                && profile.dialect == turn.server.dialects.of(session.audience)
         };
         if !client.connection.forwarding.profile.as_ref().is_some_and(is_current) {
             self.set_profile(turn, client, token);
@@ -134,7 +135,8 @@ impl Forwarder {
 
     /// Adapts or closes the links that no longer fit the session. Returns whether its profile has changed.
     fn set_profile(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) -> bool {
-        let (profile, state) = (profile_of(&client.session), &mut client.connection.forwarding);
+        let (profile, state) =
+            (profile_of(turn, &client.session), &mut client.connection.forwarding);
         if state.profile.as_deref() == Some(&profile) {
             return false;
         }
@@ -260,7 +262,7 @@ pub(super) fn note_watch(client: &mut Client, channel: &mut Channel, place: Watc
     }
 }
 
-fn profile_of(session: &Session) -> Profile {
+fn profile_of(turn: Turn<'_>, session: &Session) -> Profile {
     let (user, is_resp3) = (Some(session.username().to_vec()), session.version == Version::Resp3);
     let no_touch = session.modes.no_touch;
     // On the usual port only searches and invalidations use links, and they need nothing else of the session.
@@ -272,6 +274,7 @@ fn profile_of(session: &Session) -> Profile {
         db: session.db.0,
         is_resp3,
         no_touch,
+        dialect: turn.server.dialects.of(session.audience),
         is_reader: session.port == PortRole::Reader,
         tracking: session.tracker.as_deref().map(tracking_options),
     }

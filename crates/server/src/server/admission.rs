@@ -206,6 +206,7 @@ impl Server {
         let mut session = Session::new(id, parent.remote.clone(), true, now);
         session.log_in(parent.login.user.clone()?);
         (session.via, session.version) = (Via::Link, parent.version);
+        session.audience = parent.audience;
         // The other node would only repeat an evicted stream's reads. It evicts the client itself.
         session.modes.no_evict = true;
         session.stream = Some(stream.id);
