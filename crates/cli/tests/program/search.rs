@@ -2,6 +2,7 @@
 //! the queries themselves, and `tests/conformance/modules/search.resp` the replies.
 
 mod copies;
+mod dialects;
 mod everywhere;
 
 use larder_testing::{Client, until};
