@@ -46,6 +46,11 @@ pub const DJANGO: Environment =
 /// RedisVL, LangGraph, LangChain and Redis OM. Only the long tier uses them, and installs them then.
 pub const SEARCH_FRAMEWORKS: Environment =
     Environment { folder: "clients/search", requirements: "tests/clients/python/search.txt" };
+/// GLIDE, Haystack, mem0 and ONNX Runtime. Only the long tier uses them, and installs them then.
+pub const VALKEY_SEARCH: Environment = Environment {
+    folder: "clients/valkey-search",
+    requirements: "tests/clients/valkey_search/requirements.txt",
+};
 /// What examples/cities imports.
 pub const CITIES: Environment =
     Environment { folder: "cities", requirements: "examples/cities/requirements.txt" };

@@ -363,6 +363,12 @@ pub const LONG: Tier = Tier {
             &[Check("clients search")],
         ).covering(&[paths::CLIENTS]),
         step(
+            "valkey-search",
+            "GLIDE, Haystack, mem0 and LangChain.js, with a model from Hugging Face",
+            &[PythonPackages, Node],
+            &[Check("clients valkey-search")],
+        ).covering(&[paths::CLIENTS, &["tests/search/embed.py"]]),
+        step(
             "bus-interop",
             "the membership protocol among Redis nodes",
             &[REDIS_70],

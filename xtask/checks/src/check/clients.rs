@@ -17,6 +17,7 @@ mod forwarding;
 mod search;
 mod sentinel;
 mod tls;
+mod valkey_search;
 
 type Check = fn(&Server) -> Result<String>;
 /// A check with the server that it needs.
@@ -48,7 +49,7 @@ const NAMED_ONLY: &[(&str, Check)] = &[
 pub struct Args {
     #[command(flatten)]
     subject: Subject,
-    /// The clients to run, or the groups `forwarding` and `search`; by default those of the gate.
+    /// The clients to run, or the groups `forwarding`, `search` and `valkey-search`; by default those of the gate.
     #[arg(value_parser = names())]
     clients: Vec<String>,
 }
@@ -70,21 +71,26 @@ pub fn run(args: &Args) -> Result<()> {
     for (name, setting, check) in forwarding::CHECKS {
         all.push((name, Box::new(|| setting(&subject, *check))));
     }
-    for (name, setting) in search::CHECKS {
+    for (name, setting) in search::CHECKS.iter().chain(valkey_search::CHECKS) {
         all.push((name, Box::new(|| setting(&subject))));
     }
     let is_search = |name: &str| search::CHECKS.iter().any(|(other, _)| *other == name);
+    let is_valkey = |name: &str| valkey_search::CHECKS.iter().any(|(other, _)| *other == name);
     let is_forwarded = |name: &str| forwarding::CHECKS.iter().any(|(other, ..)| *other == name);
     let named = |name: &str| {
         args.clients.iter().any(|arg| {
             arg == name
                 || arg == "forwarding" && is_forwarded(name)
                 || arg == "search" && is_search(name)
+                || arg == "valkey-search" && is_valkey(name)
         })
     };
     let some = all.iter().any(|(name, _)| named(name));
     let needs_name = |name: &str| {
-        NAMED_ONLY.iter().any(|(only, _)| *only == name) || is_forwarded(name) || is_search(name)
+        NAMED_ONLY.iter().any(|(only, _)| *only == name)
+            || is_forwarded(name)
+            || is_search(name)
+            || is_valkey(name)
     };
     let mut failed = 0;
     for (name, check) in all {
@@ -107,12 +113,12 @@ pub fn run(args: &Args) -> Result<()> {
 }
 
 fn names() -> Vec<&'static str> {
-    let mut names = vec!["forwarding", "search"];
+    let mut names = vec!["forwarding", "search", "valkey-search"];
     names.extend(CHECKS.iter().chain(NAMED_ONLY).map(|row| row.0));
     names.extend(tls::CHECKS.iter().map(|row| row.0));
     names.extend(cluster::CHECKS.iter().map(|row| row.0));
     names.extend(forwarding::CHECKS.iter().map(|row| row.0));
-    names.extend(search::CHECKS.iter().map(|row| row.0));
+    names.extend(search::CHECKS.iter().chain(valkey_search::CHECKS).map(|row| row.0));
     names
 }
 

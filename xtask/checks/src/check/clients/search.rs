@@ -7,7 +7,7 @@ use super::{last_line, python_command};
 use crate::foreign::SEARCH_FRAMEWORKS;
 
 /// Runs the frameworks against the program under test.
-type Setting = fn(&str) -> Result<String>;
+pub type Setting = fn(&str) -> Result<String>;
 
 /// The checks, which run only when `search` is named.
 pub const CHECKS: &[(&str, Setting)] = &[
