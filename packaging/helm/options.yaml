@@ -123,6 +123,7 @@ latency-tracking: {"pattern":"yes|no"}
 latency-tracking-info-percentiles: {"example":"'50 99 99.9'","pattern":" *(([0-9]{0,2}([.][0-9]*)?|100([.]0*)?)( +|$))*"}
 lua-time-limit: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 busy-reply-threshold: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
+module-dialect: {"pattern":"auto|redis|valkey"}
 search-default-dialect: {"pattern":"-?[0-9]+","range":["1","4"]}
 search-timeout: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 script-time-limit: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
