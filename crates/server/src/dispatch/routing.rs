@@ -5,9 +5,10 @@ use larder_base::time::Millis;
 use larder_cluster::fence::{self, Access, Refusal, WhenDown};
 use larder_cluster::routing::{ClusterState, DownReason, Role, RoutingTable};
 use larder_commands::Flags;
-use larder_commands::rules::{Route, Special, Touches};
+use larder_commands::rules::{Forwarding, Route, SearchForm, Special, Touches};
 use larder_engine::registry::Entry;
 use larder_forward::topology::is_one_shard;
+use larder_search::InfoScope;
 use larder_store::view::OtherSlots;
 use larder_store::{DbIndex, ExpiryMode};
 use smallvec::SmallVec;
@@ -263,6 +264,12 @@ impl<'b> Wanted<'b> {
     }
 }
 
+/// Whether it is FT.INFO with LOCAL, which needs no other node.
+fn is_local_info(request: &Request<'_>) -> bool {
+    request.entry.command.rules.forwarding == Forwarding::Search(SearchForm::Info)
+        && InfoScope::parse(request.args.from(2), true) == Ok(InfoScope::Local)
+}
+
 #[cold]
 fn look_closer(
     server: &Server,
@@ -280,6 +287,7 @@ fn look_closer(
         && session.via == Via::Direct
         && session.multi.is_none()
         && !alone
+        && !is_local_info(request)
     {
         let site = forwarding::of_request(server, session, (request.entry, request.args), now);
         return Ok(site.into());
