@@ -127,7 +127,8 @@ struct Options<'a> {
 impl Request {
     /// Parses the arguments that follow the name of the index. `dialect` holds unless they name one.
     ///
-    /// Programs for Valkey name none, because it has only dialect 2. So that one reads a query which the default 1 refuses.
+    /// Programs for Valkey name none, because it has only dialect 2. So that one reads a query with PARAMS, such as a vector
+    /// query, if the default 1 refuses it.
     ///
     /// # Errors
     /// They are malformed, beyond a limit, or not supported.
@@ -343,11 +344,9 @@ impl<'a> Options<'a> {
             text_fields: searched.map(|(at, _)| at).collect(),
         };
         let mut query = match query::parse(text, &context) {
-            Err(first) if self.dialect == 1 && !self.names_dialect => {
+            Err(_) if self.dialect == 1 && !self.names_dialect && !self.params.is_empty() => {
                 (self.dialect, context.dialect) = (2, 2);
-                // Parameters show that the query is meant for dialect 2, whose error then helps more.
-                query::parse(text, &context)
-                    .map_err(|second| if self.params.is_empty() { first } else { second })?
+                query::parse(text, &context)?
             }
             parsed => parsed?,
         };

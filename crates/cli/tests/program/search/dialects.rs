@@ -125,6 +125,10 @@ fn dialect_2_reads_only_queries_that_dialect_1_refuses() {
     // In dialect 1 the minus covers both clauses.
     assert_eq!(client.ask("FT.SEARCH i '-@g:{a} @g:{b}' LIMIT 0 0"), "2");
     assert_eq!(client.ask("FT.SEARCH i '-@g:{a} @g:{b}' LIMIT 0 0 DIALECT 2"), "1");
+    server.ask("FT.CREATE words SCHEMA t TEXT");
+    let stop_word = r#"FT.SEARCH words '"the end"'"#;
+    assert!(client.ask_error(stop_word).contains("Syntax error"));
+    assert_eq!(connect(server.port, "GlidePy").ask(stop_word), "0");
     assert_eq!(client.ask(NEAREST), "1 d:1 g a");
     assert!(client.ask_error(format!("{NEAREST} DIALECT 1")).contains("need DIALECT 2"));
     assert!(client.ask_error(NEAREST.replace("0001", "1")).contains("vector similarity query"));

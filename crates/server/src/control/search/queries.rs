@@ -105,9 +105,16 @@ pub fn parse(
     words: &[&[u8]],
     dialect: usize,
 ) -> Result<Request, CommandError> {
-    let mut request = Request::parse(kind, &index.schema, words, dialect).map_err(fault)?;
+    let reply_dialect = server.dialects.of(session.audience);
+    let read = |dialect| Request::parse(kind, &index.schema, words, dialect);
+    let parsed = match read(dialect) {
+        // Valkey has only dialect 2. Other clients keep the syntax errors of Redis.
+        Err(error) if dialect == 1 && reply_dialect != Dialect::Redis => read(2).or(Err(error)),
+        parsed => parsed,
+    };
+    let mut request = parsed.map_err(fault)?;
     request.growth_bytes_max = result_bytes_max(server);
-    request.reply_dialect = server.dialects.of(session.audience);
+    request.reply_dialect = reply_dialect;
     Ok(request)
 }
 
