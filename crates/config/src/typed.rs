@@ -12,8 +12,8 @@ use super::split::split_words;
 use super::user_limits::{self, LimitsByUser, UserLimits};
 use super::values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, FromValue,
-    KeyspaceEvents, LogFormat, LogLevel, LogTime, MemcachedProtocol, MemoryLimit, Offload,
-    OomScoreAdj, OutputLimits, Permission, ProtectedMode, PubsubDefault, Reason, Secret,
+    KeyspaceEvents, LogFormat, LogLevel, LogTime, MemcachedProtocol, MemoryLimit, ModuleDialect,
+    Offload, OomScoreAdj, OutputLimits, Permission, ProtectedMode, PubsubDefault, Reason, Secret,
     SecretRequirement, StoredSettings, Supervision, TlsAuthClients, TlsUser, Value,
     ValueCompression, parse,
 };
@@ -269,6 +269,8 @@ config! {
     script_time_limit: u64 = "script-time-limit",
     /// Whether a cluster with keepers ends a script that keeps other clients waiting.
     cluster_end_busy_scripts: bool = "cluster-end-busy-scripts",
+    /// Whose replies the search and JSON commands give.
+    module_dialect: ModuleDialect = "module-dialect",
     /// The dialect of a query that names none.
     search_default_dialect: usize = "search-default-dialect",
     /// Milliseconds that a search may take by default; 0 = no limit.

@@ -6,6 +6,7 @@ mod import_guard;
 mod listing;
 mod tracking;
 
+use larder_base::modules::Dialect;
 use larder_commands::rules::{ClientsForm, Forwarding, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_forward::trunk::{FINAL, Unblock};
@@ -17,6 +18,7 @@ use super::connection::{BAD_NAME, valid_name};
 use super::valkey_fields::client_line;
 use super::{ON_ALL_NODES, named};
 use crate::client::connection::Client;
+use crate::client::dialect::{Audience, Library};
 use crate::client::session::ReplyMode;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::node::worker_messages::WorkerMessage;
@@ -88,7 +90,7 @@ const CLIENT: &[Command] = &[
         since: "8.0.0",
         summary: "Announces capabilities of the client to the server.",
         usage: "capability [capability ...]",
-        ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort))
+        ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort).and(Special::Auxiliary))
     },
     super::forwarding::ROW,
     super::forwarding::PROXY,
@@ -278,6 +280,9 @@ fn client(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
             if (2..args.len()).any(|at| args.is(at, "REDIRECT")) {
                 call.session.modes.redirects = true;
             }
+            if let Audience::Fixed(dialect) = &mut call.session.audience {
+                *dialect = Dialect::of_capability(args.at(2)).unwrap_or(*dialect);
+            }
             call.reply().ok();
         }
         "import-guard" => import_guard::run(call, args)?,
@@ -332,6 +337,9 @@ fn set_info(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
         )));
     }
     *field = value.to_vec();
+    if let Audience::Client(library) = &mut call.session.audience {
+        *library = Library::named(&call.session.lib.0);
+    }
     call.reply().ok();
     Ok(())
 }

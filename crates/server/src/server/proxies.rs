@@ -18,6 +18,7 @@ use larder_store::DbIndex;
 use super::Server;
 use super::drain::course::Scope;
 use crate::client::connection::{Client, Service};
+use crate::client::dialect::{Audience, Library};
 use crate::client::session::Session;
 use crate::client::trunk::{Multiplexed, Trunk, TrunkStream};
 use crate::system::log::verbose;
@@ -132,6 +133,7 @@ impl Server {
         let (modes, is_resp3) = (&mut session.modes, ticket.switches[0]);
         [_, modes.no_touch, modes.no_evict, modes.reads_here, modes.redirects] = ticket.switches;
         [session.name, session.lib.0, session.lib.1] = ticket.names;
+        session.audience = Audience::Client(Library::named(&session.lib.0));
         session.version = if is_resp3 { Version::Resp3 } else { Version::Resp2 };
         session.db = DbIndex(ticket.db);
         Ok(())
