@@ -276,15 +276,17 @@ impl Selector {
                     && glob::matches(&known.pattern, name)
             })
         };
-        self.all_keys || allows(key) || Self::tag_of_stamp(key).is_some_and(|tag| allows(&tag))
+        self.all_keys || allows(key) || Self::name_in_cache(key).is_some_and(|name| allows(&name))
     }
 
     /// The caching libraries keep the stamp of the tag `SCOPE:NAME` in the key `SCOPE\0tag:NAME`. The right to a tag includes its
-    /// stamp, or a user with `~SCOPE:*` could invalidate only some of the tag's entries.
+    /// stamp, or a user with `~SCOPE:*` could invalidate only some of the tag's entries. Likewise, the right to a cache includes its
+    /// write-behind queue, whose keys begin with `NAME\0writes{`.
     #[cold]
-    fn tag_of_stamp(key: &[u8]) -> Option<Vec<u8>> {
+    fn name_in_cache(key: &[u8]) -> Option<Vec<u8>> {
         let (scope, rest) = key.split_at_checked(key.iter().position(|byte| *byte == 0)?)?;
-        Some([scope, b":", rest.strip_prefix(b"\0tag:")?].concat())
+        let queue = || rest.strip_prefix(b"\0").filter(|it| it.starts_with(b"writes{"));
+        Some([scope, b":", rest.strip_prefix(b"\0tag:").or_else(queue)?].concat())
     }
 
     /// Whether one pattern allows writing every key that begins with `prefix`.

@@ -1,4 +1,4 @@
-//! CACHE.GET, CACHE.SET, CACHE.EXTEND and CACHE.RELEASE: cache-aside for any client, on the entries and leases of `larder-client`.
+//! The CACHE commands on one key: cache-aside and write-through for any client, on the entries and leases of `larder-client`.
 //!
 //! The lease is stored in the entry. Whatever deletes or replaces the key therefore ends the lease, and the value of a
 //! load that began earlier is refused.
@@ -6,6 +6,7 @@
 pub mod body;
 mod options;
 pub mod selection;
+mod write_through;
 
 use std::borrow::Cow;
 
@@ -25,7 +26,7 @@ use crate::lease::{ENTRY, remove_entry, write_lease};
 use crate::rules::{Rules, Special, TimeoutForm};
 use crate::sharing::Invalidates;
 use crate::string::store;
-use crate::table::{Command, Flags, Group};
+use crate::table::{Command, Flags, Group, KeySpec};
 
 /// The commands. They are Larder's own, and `since` is its version.
 pub const COMMANDS: &[Command] = &[
@@ -51,7 +52,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ENTRY,
         since: "0.1.0",
         summary: "Returns a cached value with its state, and gives one caller the token to load it.",
-        usage: "key [LEASE milliseconds] [WAIT milliseconds | WAITUNTIL unix-time-milliseconds | SHARE milliseconds] [DETAILS <PLAIN | LZ4>] [WITHTAGS]",
+        usage: "key [LEASE milliseconds] [WAIT milliseconds | WAITUNTIL unix-time-milliseconds | SHARE milliseconds | FORCE] [DETAILS <PLAIN | LZ4>] [WITHTAGS]",
         ..Command::data(
             Group::String,
             get,
@@ -60,6 +61,16 @@ pub const COMMANDS: &[Command] = &[
                 .waits(TimeoutForm::Wait)
                 .stands_for(&["get", "set"]),
         )
+    },
+    Command {
+        name: "cache.peek",
+        arity: -2,
+        flags: Flags::READONLY,
+        keys: &[KeySpec::one(1, "RO access")],
+        since: "0.8.0",
+        summary: "Returns a cached value with its state, without a lease. A replica can answer it.",
+        usage: "key [DETAILS <PLAIN | LZ4>] [WITHTAGS]",
+        ..Command::data(Group::String, peek, Rules::READ.stands_for(&["get"]))
     },
     Command {
         name: "cache.release",
@@ -76,13 +87,23 @@ pub const COMMANDS: &[Command] = &[
         )
     },
     Command {
+        name: "cache.reserve",
+        arity: 3,
+        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+        keys: ENTRY,
+        since: "0.8.0",
+        summary: "Replaces an entry with a lease for a caller that is about to write to the database.",
+        usage: "key milliseconds",
+        ..Command::data(Group::String, write_through::reserve, Rules::LEASE.stands_for(&["set"]))
+    },
+    Command {
         name: "cache.set",
         arity: -3,
         flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
         keys: ENTRY,
         since: "0.1.0",
         summary: "Caches a value, unless the lease under which it was loaded has ended.",
-        usage: "key value TTL milliseconds [TOKEN token] [STALE milliseconds] [JITTER percent] [ABSENT] [TAGS count tag [tag ...]]",
+        usage: "key value TTL milliseconds [TOKEN token] [VERSION number] [STALE milliseconds] [JITTER percent] [ABSENT] [TAGS count tag [tag ...]]",
         ..Command::data(Group::String, set, Rules::LEASE.stands_for(&["set"]))
     },
 ];
@@ -147,8 +168,8 @@ impl Head {
         self.token == token.id && self.is_leased(now)
     }
 
-    /// The age of the running lease, and whether further loads may store under it. They must not while `larder-client` reserves
-    /// the key for a write to the database. Such a reservation differs from a load in that its token lacks the entry's time.
+    /// The age of the running lease, and whether further loads may store under it. They must not while the key is reserved
+    /// for a write to the database. Such a reservation differs from a load in the high bits of its token.
     fn lease_age(&self, now: u64) -> (u64, bool) {
         let token = Token { id: self.token, ticket: None };
         if self.kind == LOADING {
@@ -248,10 +269,11 @@ pub fn answer_hit<'o>(
     let left = head.fresh_until.saturating_sub(now);
     let is_answered = left > head.fresh_until.saturating_sub(head.stored) / 4
         && head.is_servable(now) == Ok(true)
-        && GetOptions::parse(args, now).is_ok_and(|GetOptions { details, with_tags, .. }| {
+        && GetOptions::parse(args, now).is_ok_and(|options| {
+            let GetOptions { details, with_tags, is_forced, .. } = options;
             // No decompressed value is within a limit of 0.
             let form = Form { has_lease: false, details, with_tags, limit: 0 };
-            begin_answer(reply, (head, body), now, form, write_value).is_ok()
+            !is_forced && begin_answer(reply, (head, body), now, form, write_value).is_ok()
         });
     if is_answered {
         reply.null();
@@ -260,8 +282,21 @@ pub fn answer_hit<'o>(
 }
 
 fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
+    let options = GetOptions::parse(args, unsigned(ctx.keys.now()))?;
+    read(ctx, args, &options)
+}
+
+fn peek(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
+    read(ctx, args, &GetOptions::parse_peek(args)?)
+}
+
+#[inline]
+fn read(
+    ctx: &mut Context<'_>,
+    args: Args<'_>,
+    options: &GetOptions,
+) -> Result<Outcome, CommandError> {
     let (key, now) = (args.at(1), unsigned(ctx.keys.now()));
-    let options = GetOptions::parse(args, now)?;
     let (keyspace, only_reads) = (ctx.keys.keyspace(), options.lease_ms == 0);
     let entry = ctx.keys.read_string(key)?.map(parts).transpose()?;
     let head = entry.map(|(head, _)| head);
@@ -294,7 +329,10 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     match (entry, &ctx.write_refusal) {
         (Some(entry @ (head, _)), refusal) if head.is_servable(now)? => {
             begin_answer(&mut ctx.reply, entry, now, form, Reply::bulk)?;
-            if only_reads || refusal.is_some() || !head.wants_refresh(now, ctx.rng) {
+            if only_reads
+                || refusal.is_some()
+                || !(options.is_forced || head.wants_refresh(now, ctx.rng))
+            {
                 count(&mut ctx.cache_counts.loads_saved);
                 ctx.reply.null();
                 return Ok(Outcome::Done);
@@ -312,10 +350,13 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
             recount_as_miss(ctx, head.is_some());
             return Err(refusal);
         }
-        (Some((head, _)), None) if head.is_leased(now) => {
+        // A forced refresh ends another load, but not the reservation of a writer.
+        (Some((head, _)), None)
+            if head.is_leased(now) && !(options.is_forced && head.lease_age(now).1) =>
+        {
             // The caller asks again, and only its last answer is a hit or a miss.
             ctx.keys.tally.hits -= 1;
-            return Ok(wait(ctx, args, &options, &head));
+            return Ok(wait(ctx, args, options, &head));
         }
         (None, None) if ctx.lacks_memory => return Err(CommandError::OUT_OF_MEMORY),
         _ => {
@@ -398,6 +439,11 @@ fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
         false => Vec::new(),
     };
     let old = head_at(ctx, key)?;
+    if let Some(token) = options.token.filter(|it| it.is_reservation())
+        && !write_through::admit(ctx, key, old, token, options.version)
+    {
+        return Ok(refuse_value(ctx));
+    }
     if options.token.is_some_and(|token| !old.is_some_and(|old| old.is_leased_to(token, now))) {
         return Ok(refuse_value(ctx));
     }
@@ -423,7 +469,7 @@ fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
         kind,
         packing: body::UNTYPED << 4,
         // As for LEASE.SET, a value without a version is as new as the one that it replaces.
-        version: old.map_or(0, |old| old.version),
+        version: options.version.unwrap_or(old.map_or(0, |old| old.version)),
         stored: now,
         fresh_until,
         load_ms: match options.token {
@@ -466,7 +512,7 @@ fn end_lease(ctx: &mut Context<'_>, key: &[u8], head: &Head) -> Result<(), Comma
 /// The token keeps its ticket, so an invalidation since the start of the load still counts.
 fn extend(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let (key, token, now) = (args.at(1), Token::parse(args.at(2))?, unsigned(ctx.keys.now()));
-    let until = now + options::extension_ms(args)?;
+    let until = now + options::last_millis(args)?;
     let held = head_at(ctx, key)?.filter(|head| head.is_leased_to(token, now));
     if held.is_some_and(|head| head.lease_until < until) {
         lease_to(ctx, key, token, until)?;

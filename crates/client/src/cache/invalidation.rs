@@ -17,6 +17,11 @@ use super::change::Change;
 use super::entry::{Head, Kind};
 use super::store::Store;
 
+/// Whether a key belongs to a write-behind queue of the Python or Node library, whose writes the database lacks.
+fn is_write_queue(key: &[u8]) -> bool {
+    key.split(|byte| *byte == 0).skip(1).any(|rest| rest.starts_with(b"writes{"))
+}
+
 /// The pause between two tries of a failed invalidation.
 const RETRY: Duration = Duration::from_millis(250);
 /// For this long, [`Client::close`] waits for a server that cannot be reached.
@@ -164,7 +169,8 @@ impl Store {
         }
         let mut keys = Vec::new();
         let visit = |page: Vec<bytes::Bytes>| {
-            keys.extend(page.into_iter().filter(|key| chosen(Slot::of_key(key))));
+            let entries = page.into_iter().filter(|key| !is_write_queue(key));
+            keys.extend(entries.filter(|key| chosen(Slot::of_key(key))));
         };
         self.client.scan(&pattern, visit).await?;
         for page in keys.chunks(PAGE) {

@@ -27,6 +27,8 @@ pub(super) struct GetOptions {
     pub(super) details: Option<Details>,
     /// The details end with the entry's tags, which a value that is built from it must inherit.
     pub(super) with_tags: bool,
+    /// The caller wants a lease even if the value is fresh, or another caller is loading it.
+    pub(super) is_forced: bool,
 }
 
 /// The encodings that a caller can read.
@@ -64,6 +66,7 @@ impl GetOptions {
             share_ms: None,
             details: None,
             with_tags: false,
+            is_forced: false,
         };
         let mut at = 2;
         while at < args.len() {
@@ -83,6 +86,10 @@ impl GetOptions {
                 options.share_ms = Some(number(args, at, "SHARE", 0, LEASE_MAX_MS)?);
             } else if args.is(at, "DETAILS") {
                 options.details = Some(Details::parse(args, at + 1)?);
+            } else if args.is(at, "FORCE") {
+                options.is_forced = true;
+                at += 1;
+                continue;
             } else {
                 return Err(CommandError::SYNTAX);
             }
@@ -96,7 +103,24 @@ impl GetOptions {
                 "ERR SHARE cannot be combined with WAIT, WAITUNTIL or LEASE 0",
             ));
         }
+        if options.is_forced
+            && (options.share_ms.is_some() || options.wait_until != 0 || options.lease_ms == 0)
+        {
+            return Err(CommandError::text(
+                "ERR FORCE cannot be combined with WAIT, WAITUNTIL, SHARE or LEASE 0",
+            ));
+        }
         Ok(options)
+    }
+
+    /// CACHE.PEEK takes only the options that choose the form of the reply.
+    pub(super) fn parse_peek(args: Args<'_>) -> Result<GetOptions, CommandError> {
+        let is_known =
+            |at| ["DETAILS", "PLAIN", "LZ4", "WITHTAGS"].iter().any(|it| args.is(at, it));
+        if !(2..args.len()).all(is_known) {
+            return Err(CommandError::SYNTAX);
+        }
+        Ok(GetOptions { lease_ms: 0, ..GetOptions::parse(args, 0)? })
     }
 
     /// The request that continues this one's wait.
@@ -116,6 +140,8 @@ impl GetOptions {
 pub(super) struct SetOptions<'b> {
     pub(super) ttl_ms: u64,
     pub(super) token: Option<Token>,
+    /// The version that the database has given to the write. It comes only with a reservation.
+    pub(super) version: Option<u64>,
     pub(super) stale_ms: u64,
     pub(super) jitter_percent: u64,
     pub(super) absent: bool,
@@ -144,6 +170,8 @@ impl<'b> SetOptions<'b> {
                 options.tags =
                     tags.ok_or(CommandError::text("ERR TAGS has fewer tags than its count"))?;
                 at += options.tags.len();
+            } else if args.is(at, "VERSION") {
+                options.version = Some(number(args, at, "VERSION", 1, i64::MAX.cast_unsigned())?);
             } else if args.is(at, "TOKEN") {
                 options.token = Some(Token::parse(args.get(at + 1).ok_or(CommandError::SYNTAX)?)?);
             } else {
@@ -154,13 +182,16 @@ impl<'b> SetOptions<'b> {
         if options.ttl_ms == 0 {
             return Err(CommandError::text("ERR CACHE.SET needs the option TTL milliseconds"));
         }
+        if options.version.is_some() && !options.token.is_some_and(Token::is_reservation) {
+            return Err(CommandError::text("ERR VERSION needs the TOKEN of CACHE.RESERVE"));
+        }
         Ok(options)
     }
 }
 
-/// The last argument of CACHE.EXTEND.
-pub(super) fn extension_ms(args: Args<'_>) -> Result<u64, CommandError> {
-    number(args, 2, "milliseconds", 1, LEASE_MAX_MS)
+/// The last argument of CACHE.EXTEND and CACHE.RESERVE.
+pub(super) fn last_millis(args: Args<'_>) -> Result<u64, CommandError> {
+    number(args, args.len() - 2, "milliseconds", 1, LEASE_MAX_MS)
 }
 
 /// The value of the option at a position.
@@ -192,12 +223,23 @@ impl Token {
         Token { id: random & !Token::CLOCK_BITS | now & Token::CLOCK_BITS, ticket }
     }
 
+    /// The token of a write-through. No load may share its lease.
+    pub(super) fn reserve(rng: &mut Rng, now: u64, ticket: u64) -> Token {
+        let load = Token::draw(rng, now, Some(ticket));
+        Token { id: load.id ^ (0b11 << 62), ..load }
+    }
+
+    /// Whether a store with this token follows a write to the database, and not a load.
+    pub(super) fn is_reservation(self) -> bool {
+        self.id >> 62 == 0b10
+    }
+
     pub(super) fn age_ms(self, now: u64) -> u32 {
         u32::try_from(now.wrapping_sub(self.id) & Token::CLOCK_BITS).unwrap_or(u32::MAX)
     }
 
-    /// The age of a lease that began at `earliest` or later. `None` if the ID holds no such time, as the random ones of
-    /// `larder-client` 0.4 do not.
+    /// The age of a lease that began at `earliest` or later. `None` if the ID is not that of a load, or
+    /// holds no such time.
     pub(super) fn age_since(self, earliest: u64, now: u64) -> Option<u64> {
         let age = u64::from(self.age_ms(now));
         (self.id >> 62 == 1 && age <= now.saturating_sub(earliest).min(LEASE_MAX_MS)).then_some(age)

@@ -41,6 +41,11 @@ pub fn keeps_shared(words: &[&[u8]]) -> bool {
     matches!(words, [option, _, last] if option.eq_ignore_ascii_case(b"MATCH") && last.eq_ignore_ascii_case(b"KEEPSHARED"))
 }
 
+/// Whether a key belongs to a write-behind queue of the libraries. No pattern deletes it, because the database lacks its writes.
+pub fn is_write_queue(key: &[u8]) -> bool {
+    key.split(|byte| *byte == 0).skip(1).any(|rest| rest.starts_with(b"writes{"))
+}
+
 /// The bytes with which every key begins that matches a pattern.
 pub fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
     let mut bytes = pattern.iter().copied();

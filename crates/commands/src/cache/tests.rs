@@ -221,3 +221,80 @@ fn the_details_end_with_the_tags_on_request() {
         ("CACHE.GET k WITHTAGS", "*3 $3 hit *4 :1000 $5 plain $1 v *0 $-1"),
     ]);
 }
+
+fn reserve(harness: &mut CommandHarness) -> String {
+    harness.now.0 += 1;
+    harness.run("CACHE.RESERVE k 9000").strip_prefix("$32 ").unwrap().to_owned()
+}
+
+/// Every order in which three writers can take their three steps, each as the writers' numbers.
+fn orders(left: [u8; 3]) -> Vec<Vec<usize>> {
+    let rests = (0..3).filter(|&writer| left[writer] > 0).flat_map(|writer| {
+        let mut left = left;
+        left[writer] -= 1;
+        orders(left).into_iter().map(move |rest| [vec![writer], rest].concat())
+    });
+    if left == [0; 3] { vec![Vec::new()] } else { rests.collect() }
+}
+
+#[test]
+fn no_order_of_writers_leaves_a_value_older_than_a_finished_write() {
+    let mut harness = CommandHarness::new();
+    let mut hits = [0; 4];
+    for (versioned, order) in
+        (0..4).flat_map(|it| orders([3; 3]).into_iter().map(move |order| (it, order)))
+    {
+        harness.run("DEL k");
+        let (mut tokens, mut rows) = ([const { String::new() }; 3], [0; 3]);
+        let (mut committed, mut finished, mut cached) = (0, 0, None);
+        for &writer in &order {
+            if tokens[writer].is_empty() {
+                tokens[writer] = reserve(&mut harness);
+            } else if rows[writer] == 0 {
+                committed += 1;
+                rows[writer] = committed;
+            } else {
+                let (row, token) = (rows[writer], &tokens[writer]);
+                let version =
+                    if writer < versioned { format!(" VERSION {row}") } else { String::new() };
+                harness.run(&format!("CACHE.SET k {row} TTL 9000 TOKEN {token}{version}"));
+                finished = finished.max(row);
+            }
+            cached =
+                harness.run("CACHE.PEEK k").split(' ').nth(4).and_then(|it| it.parse::<u32>().ok());
+            assert!(cached.is_none_or(|row| row >= finished), "{versioned} {order:?}");
+        }
+        hits[versioned] += usize::from(cached.is_some());
+    }
+    assert!(0 < hits[0] && hits[0] < hits[3], "{hits:?}");
+}
+
+#[test]
+fn no_load_stores_during_a_reservation() {
+    let mut harness = CommandHarness::new();
+    let load = token_of(&mut harness, "CACHE.GET k", "miss");
+    let token = reserve(&mut harness);
+    assert!(harness.run("CACHE.GET k SHARE 0").starts_with("*5 $4 busy $-1 $-1 "));
+    harness.script(&[
+        (&format!("CACHE.SET k old TTL 1000 TOKEN {load}"), ":0"),
+        ("CACHE.GET k FORCE", BUSY),
+        (&format!("CACHE.SET k v TTL 1000 TOKEN {token}"), ":1"),
+        ("CACHE.PEEK k", HIT),
+        ("CACHE.SET k w TTL 1000 VERSION 1", "-ERR VERSION needs the TOKEN of CACHE.RESERVE"),
+        ("CACHE.PEEK k LEASE 5", "-ERR syntax error"),
+    ]);
+}
+
+#[test]
+fn a_forced_refresh_ends_other_loads_and_keeps_the_value_in_service() {
+    let mut harness = CommandHarness::new();
+    let first = token_of(&mut harness, "CACHE.GET k", "miss");
+    let second = token_of(&mut harness, "CACHE.GET k FORCE", "miss");
+    harness.script(&[
+        (&format!("CACHE.SET k old TTL 1000 TOKEN {first}"), ":0"),
+        (&format!("CACHE.SET k v TTL 1000 TOKEN {second}"), ":1"),
+    ]);
+    let third = token_of(&mut harness, "CACHE.GET k FORCE", "hit");
+    harness
+        .script(&[("CACHE.GET k", HIT), (&format!("CACHE.SET k w TTL 1000 TOKEN {third}"), ":1")]);
+}

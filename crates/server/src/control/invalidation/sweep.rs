@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use larder_base::{Rng, Slot, SlotSet, glob, number};
-use larder_commands::cache::selection::{Selection, keeps_shared};
+use larder_commands::cache::selection::{Selection, is_write_queue, keeps_shared};
 use larder_commands::{Args, CommandError};
 use larder_engine::restrictions::Restriction;
 use larder_protocol::{Reply, Version};
@@ -141,6 +141,7 @@ impl Sweep {
                     view.set_expiry_mode(ExpiryMode::Keep);
                     let matches = |it: RecordRef<'_>| {
                         (pattern[..] == *b"*" || glob::matches(pattern, it.key()))
+                            && !is_write_queue(it.key())
                             && !(*keeps_shared && regions.is_shared(db, it.key()))
                     };
                     let (mut keys, from) = (Vec::new(), *cursor | u64::from(slot.get()));
