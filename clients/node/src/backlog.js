@@ -42,11 +42,17 @@ class Backlog {
   /** Is set once a pattern has outlasted the client's own timeout. */
   #sweepTimeout = 0;
   isStopped = false;
+  /** The client's last request has got no answer. */
+  isCutOff = false;
   /** Local copies from before this time may be among the outdated entries. */
   grownAt = -Infinity;
 
   get isEmpty() {
     return !this.#size;
+  }
+
+  get length() {
+    return Object.values(this.#groups).reduce((sum, groups) => [...groups.values()].reduce((more, items) => more + items.size, sum), 0);
   }
 
   /** @param {Member} member */
@@ -113,16 +119,19 @@ class Backlog {
     };
   }
 
-  /** @param {Member} member @param {Kind} kind @param {string[]} items */
+  /** Returns whether there was room for each item. @param {Member} member @param {Kind} kind @param {string[]} items */
   add(member, kind, items) {
+    member.store.count("failedInvalidations");
     this.grownAt = now();
     const owner = { keys: "", tags: member.scope, patterns: member.prefix }[kind];
-    if (!items.every((item) => this.#insert(member.author, kind, owner, item))) {
+    const fits = items.every((item) => this.#insert(member.author, kind, owner, item));
+    if (!fits) {
       const concerned = kind === "tags" ? [...this.#members].map((it) => it.deref() ?? member).filter((it) => it.scope === owner) : [member];
       for (const { prefix, everything } of concerned) this.#insert(member.author, "patterns", prefix, everything, true);
       member.store.warnOnce("overflow", "Too many invalidations have failed to remember each. The caches of this process that they concern will be emptied instead.");
     }
     void this.#drain(member);
+    return fits;
   }
 
   /** @param {Author} author @param {Kind} kind @param {string} owner @param {string} item */

@@ -4,6 +4,7 @@
 // only if its `validAt` is later than the start of its own call. Otherwise it shares the next request, which is new enough.
 "use strict";
 const { backlogOf } = require("./backlog.js");
+const { changes } = require("./changes.js");
 const { driverFor } = require("./driver.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { Keys } = require("./functions.js");
@@ -11,9 +12,11 @@ const { checkLifetime, timesOf } = require("./lifetime.js");
 const { accepts, handTags, handed, outerLoads } = require("./loading.js");
 const { Local, noteInvalidated } = require("./local.js");
 const { Miss } = require("./miss.js");
+const { Outage } = require("./outage.js");
 const { Refreshes } = require("./refreshes.js");
+const { Replicas } = require("./replicas.js");
 const { settingsFor } = require("./settings.js");
-const { SharedKey, Store, empty, ownsLease, refuseShared, scopedTags } = require("./store.js");
+const { SharedKey, Store, empty, isForbidden, ownsLease, refuseShared, scopedTags } = require("./store.js");
 const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
 
 /**
@@ -30,18 +33,38 @@ const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
  * @property {import("./settings.js").Settings} settings
  * @property {Map<string, import("./crowd.js").Crowd>} crowds
  * @property {Semaphore} fallbackLoads
+ * @property {Semaphore | undefined} loadSlots
  * @property {Local | undefined} local
+ * @property {Outage | undefined} outage
+ * @property {(names: string[]) => Promise<Map<string, Buffer | null> | undefined>} [pending] Finds the keys in a write-behind queue.
  * @property {Refreshes} refreshes
  * @property {(key: Key) => string} name
  * @property {(tags: string[]) => string[]} scoped
  */
+/**
+ * @typedef {object} Inside What a write-behind queue needs of its cache.
+ * @property {Parts} parts
+ * @property {string} prefix
+ * @property {() => boolean} isClosed
+ * @property {(names: string[]) => void} forget
+ */
 
+/** @type {WeakMap<object, Inside>} */
+const insides = new WeakMap();
 const REFRESH_CHECKS_MAX = 1000;
 const LONE_SURROGATE = /\p{Surrogate}/u;
-const UNWARMED = "the cache cannot be warmed: it is unavailable or full, or a failed invalidation is still being repeated";
+const UNWARMED = "the loaded values cannot be stored: the cache is unavailable or full, or a failed invalidation is still being repeated";
 
 /** Returns a glob pattern that matches only this text. @param {string} text */
 const escaped = (text) => text.replace(/[*?[\]\\]/g, "\\$&");
+
+/** The server has no version 0, and a write without a version is always safe. @param {unknown} version */
+function versionOption(version) {
+  if (!((typeof version === "bigint" || Number.isSafeInteger(version)) && Number(version) >= 0 && Number(version) < 2 ** 63)) {
+    throw new TypeError(`the function 'version' must return an integer from 0 to 2**63 - 1, not ${typeof version} ${version}`);
+  }
+  return version ? ["VERSION", `${version}`] : [];
+}
 
 /** @implements {Api} */
 class Cache {
@@ -59,6 +82,8 @@ class Cache {
   #scope;
   #timeout;
   #local;
+  #outage;
+  #replicas;
   /** @type {import("./backlog.js").Member} */
   #member;
   /** @type {Promise<void> | undefined} */
@@ -74,18 +99,25 @@ class Cache {
     this.#scope = driver.prefix + settings.tagScope;
     this.#timeout = settings.timeout;
     this.#local = settings.localTtl && !driver.isInMemory ? new Local(driver, this.#store, this.#prefix, settings) : undefined;
+    this.#outage = settings.outageTtl && !driver.isInMemory ? new Outage(this.#store, this.#scope, settings) : undefined;
+    const reader = settings.readClient && driverFor(settings.readClient);
+    if (reader?.isCluster) throw new TypeError("readClient must be a client of the reader port or of a replica, not a cluster client");
+    this.#replicas = reader && new Replicas(new Store(reader, settings), this.#store, this.#scope);
     this.#parts = {
       store: this.#store,
       settings,
       crowds: new Map(),
       fallbackLoads: new Semaphore(settings.maxFallbackLoads),
+      loadSlots: settings.maxLoads < Infinity ? new Semaphore(settings.maxLoads) : undefined,
       local: this.#local,
+      outage: this.#outage,
       refreshes: new Refreshes(),
       name: (key) => this.#name(key),
       scoped: (tags) => scopedTags(this.#scope, tags),
     };
     this.#member = { store: this.#store, author: { name }, prefix: this.#prefix, scope: this.#scope, everything: `${escaped(this.#prefix)}*`, timeout: settings.timeout };
     this.#store.backlog.join(this.#member);
+    insides.set(this, { parts: this.#parts, prefix: this.#prefix, isClosed: () => Boolean(this.#closing), forget: (names) => this.#forget("keys", names) });
   }
 
   /** @param {Key} key @param {Call["loader"]} loader @param {Policy} policy */
@@ -141,11 +173,14 @@ class Cache {
     const name = this.#name(key);
     if (this.#local?.needsTurn()) await this.#local.takeTurn();
     const kept = this.#kept(name, call);
-    if (kept) return this.#hit(this.#store.decode(kept.data));
-    for (let running; (running = this.#flights.get(name)); ) {
+    if (kept) return this.#hit(kept);
+    const replicated = this.#replicas && (await this.#replicas.read(name));
+    if (replicated) return this.#served(name, replicated, call);
+    // In an outage, a request from before it may still be waiting for its timeout.
+    for (let running; !this.#store.isOut && (running = this.#flights.get(name)); ) {
       const shared = await running.catch(() => undefined);
       if (shared && shared.state !== "hit") return this.#miss({ key, name, entry: shared.token ? empty("busy") : shared }, call);
-      if (shared && accepts(call, shared)) return this.#hit(this.#store.decode(handed(this.#parts, shared, call).data));
+      if (shared && accepts(call, shared)) return this.#hit(handed(this.#parts, shared, call));
     }
 
     const flight = this.#store.read(name, call);
@@ -159,8 +194,7 @@ class Cache {
     if (entry.isStale) entry = await this.#checkRefresh(name, entry);
     if (entry.token) [{ entry }] = this.#parts.refreshes.takeOver(this.#parts, call, [{ key, name, entry }]);
     if (entry.state !== "hit" || entry.token) return this.#miss({ key, name, entry }, call);
-    this.#local?.put(name, entry);
-    return this.#hit(handed(this.#parts, entry, call).value);
+    return this.#served(name, entry, call);
   }
 
   /** @param {readonly any[]} keys @param {Call} call */
@@ -170,7 +204,13 @@ class Cache {
     if (this.#local?.needsTurn()) await this.#local.takeTurn();
     for (const name of byName.keys()) {
       const kept = this.#kept(name, call);
-      if (kept) values.set(name, this.#hit(this.#store.decode(kept.data)));
+      if (kept) values.set(name, this.#hit(kept));
+    }
+    const replicas = !call.isWarming && this.#replicas;
+    if (replicas) {
+      for (const [name, entry] of await Promise.all([...byName.keys()].map(async (it) => /** @type {const} */ ([it, await replicas.read(it)])))) {
+        if (entry) values.set(name, this.#served(name, entry, call));
+      }
     }
     const names = [...byName.keys()].filter((name) => !values.has(name));
     let entries = await this.#store.readAll(names, call);
@@ -186,10 +226,9 @@ class Cache {
         unserved.push({ key, name, entry });
         continue;
       }
-      values.set(name, this.#hit(handed(this.#parts, entry, call).value));
-      this.#local?.put(name, entry);
+      values.set(name, this.#served(name, entry, call));
     }
-    if (unserved.length) for (const [name, value] of await new Miss(this.#parts, call).values(unserved)) values.set(name, value);
+    if (unserved.length) for (const [name, value] of await this.#misses(unserved, call)) values.set(name, value);
     return new Map(keys.map((key) => [key, values.get(this.#name(key))]));
   }
 
@@ -199,33 +238,90 @@ class Cache {
     const name = this.#name(key);
     if (this.#local?.needsTurn()) await this.#local.takeTurn();
     const kept = this.#kept(name);
-    if (kept) return this.#hit(this.#store.decode(kept.data));
-    const entry = await this.#store.peek(name, false);
+    if (kept) return this.#hit(kept);
+    const entry = (this.#replicas && (await this.#replicas.read(name))) ?? (await this.#store.peek(name, false));
     // No refresh would follow, so a stale value counts as missing.
-    if (entry.state !== "hit" || entry.isStale) return void this.#store.count("misses");
-    this.#local?.put(name, entry);
-    return this.#hit(handed(this.#parts, entry).value);
+    if (entry.state === "hit" && !entry.isStale) return this.#served(name, entry);
+    const copy = this.#outage?.insteadOf(name, entry);
+    return copy ? this.#servedCopy(copy) : void this.#store.count("misses");
+  }
+
+  /** @param {Key} key @param {Call["loader"]} loader @param {Policy} policy */
+  refresh(key, loader, policy) {
+    return unlessAborted(this.#refresh(key, loader, policy), policy?.signal);
+  }
+
+  /** @param {Key} key @param {Call["loader"]} loader @param {Policy} policy */
+  async #refresh(key, loader, policy) {
+    const [name, call, store] = [this.#name(key), { ...this.#call(loader, policy, false), isWarming: true, outcomes: new Map() }, this.#store];
+    await store.backlog.repeat({ ...this.#member, timeout: this.#parts.settings.requestTimeout });
+    store.endPauses([name]);
+    const forced = await store.force(name, call.tags.length > 0);
+    if (!forced) await this.invalidate(key);
+    const entry = forced ?? (await store.read(name, call));
+    if (entry.state === "down") throw new CacheError(UNWARMED);
+    const value = await this.#miss({ key, name, entry }, call);
+    changes.note("key", [name]);
+    if (call.outcomes.get(name) === "failed") throw new CacheError(UNWARMED);
+    return value;
   }
 
   /** @param {Key} key @param {unknown} value @param {Omit<Policy, "signal">} policy */
-  async set(key, value, policy) {
+  set(key, value, policy) {
+    return this.setMany([[key, value]], policy);
+  }
+
+  /** @param {Iterable<readonly [Key, unknown]>} values @param {Omit<Policy, "signal">} policy */
+  async setMany(values, policy) {
+    if (!values?.[Symbol.iterator]) throw new TypeError("the values must be a Map or pairs: convert an object with Object.entries(object)");
+    const byName = new Map([...values].map(([key, value]) => [this.#name(key), value]));
+    await this.#put(byName, this.#writePolicy(policy));
+  }
+
+  /** @param {any} key @param {(key: any) => any} write @param {Omit<Policy, "signal"> & {version?: (value: any) => number | bigint}} options */
+  async writeThrough(key, write, { version, ...rest }) {
+    const [name, policy, store] = [this.#name(key), this.#writePolicy(rest), this.#store];
+    const token = store.isKnownDown() ? undefined : await store.reserve(name);
+    this.#forget("keys", [name]);
+    const invalidate = () => this.#invalidating(() => store.delete([name]), "keys", [name]);
+    let value, condition;
+    try {
+      value = (await write(key)) ?? null;
+      condition = version && value !== null ? versionOption(version(value)) : [];
+    } catch (error) {
+      // The write may still have changed the source.
+      await invalidate().catch(() => {});
+      throw error;
+    }
+    // A function that returns nothing has not deleted its row.
+    await (token && value !== null ? this.#put(new Map([[name, value]]), policy, ["TOKEN", token, ...condition]) : invalidate());
+    return value;
+  }
+
+  /** Returns the policy with the scopes of its tags. @param {Omit<Policy, "signal">} policy */
+  #writePolicy(policy) {
     if ("signal" in policy) throw new TypeError("unknown option 'signal'");
-    const [name, call] = [this.#name(key), this.#call(() => value, policy, false)];
-    const tags = scopedTags(this.#scope, [...call.tags]);
-    /** An error of the value or its tags, which repeating cannot fix. @type {unknown} */
+    const { ttl, stale, tags } = this.#call(() => {}, policy, false);
+    return { ttl, stale, tags: scopedTags(this.#scope, [...tags]) };
+  }
+
+  /** @param {Map<string, unknown>} values @param {import("./lifetime.js").Lifetime & {tags: string[]}} policy @param {import("./driver.js").Word[]} condition */
+  async #put(values, policy, condition = []) {
+    /** An error of a value or its tags, which repeating cannot fix. @type {unknown} */
     let refusal;
-    const store = async () => {
-      const [data, times] = [this.#store.encode(value), timesOf(call, value)];
-      if (!times || !this.#store.acceptsTags(tags)) return false;
+    const store = async (/** @type {string} */ name) => {
+      const value = values.get(name);
+      const [data, times] = [this.#store.encode(value), timesOf(policy, value)];
+      if (!times || !this.#store.acceptsTags(policy.tags)) return false;
       const supersede = this.#store.backlog.superseder(name);
-      return this.#store.put(name, data, times, tags).then(supersede, (error) => {
+      return this.#store.put(name, data, times, policy.tags, condition).then(supersede, (error) => {
         if (error instanceof TagsUnsupported || error instanceof SharedKey) throw error;
         return this.#store.warn("A value was not stored", error);
       });
     };
     // The old value must go even if the new one cannot be stored.
-    const work = store().catch((error) => void (refusal = error)).then((isStored) => (isStored ? undefined : this.#store.delete([name])));
-    await this.#invalidating(work, "keys", [name]);
+    const replace = (/** @type {string} */ name) => store(name).catch((error) => void (refusal = error)).then((isStored) => (isStored ? undefined : this.#store.delete([name])));
+    await this.#invalidating(() => Promise.all([...values.keys()].map(replace)), "keys", [...values.keys()]);
     if (refusal) throw refusal;
   }
 
@@ -242,7 +338,7 @@ class Cache {
         handTags(cache.#parts, policy.tags ?? []);
         return (await fn.apply(this, args)) ?? null;
       }
-      keys.claim(key);
+      keys.claim(this, key);
       return cache.getOrLoad(key, () => fn.apply(this, args), policy);
     }
     /** @this {unknown} @param {unknown[]} args */
@@ -254,14 +350,14 @@ class Cache {
   }
 
   stats() {
-    return { ...this.#store.counts };
+    return { ...this.#store.counts, queuedInvalidations: this.#store.backlog.length };
   }
 
   /** @param {Key[]} keys */
   async invalidate(...keys) {
     this.#checkOpen();
     const names = keys.map((key) => this.#name(key));
-    await this.#invalidating(this.#store.delete(names), "keys", names);
+    await this.#invalidating(() => this.#store.delete(names), "keys", names);
   }
 
   /** @param {string[]} tags */
@@ -269,7 +365,7 @@ class Cache {
     this.#checkOpen();
     // A tag that is invalid must not reach the backlog.
     scopedTags(this.#scope, tags);
-    await this.#invalidating(this.#store.deleteTagged(this.#scope, tags), "tags", tags);
+    await this.#invalidating(() => this.#store.deleteTagged(this.#scope, tags), "tags", tags);
   }
 
   /** @param {string} pattern */
@@ -277,7 +373,7 @@ class Cache {
     this.#checkOpen();
     if (typeof pattern !== "string") throw new TypeError("the pattern must be a string");
     const whole = escaped(this.#prefix) + pattern;
-    await this.#invalidating(this.#store.deleteMatching(whole), "patterns", [whole]);
+    await this.#invalidating(() => this.#store.deleteMatching(whole), "patterns", [whole]);
   }
 
   close() {
@@ -287,6 +383,7 @@ class Cache {
   async #close() {
     const { refreshes, settings, store: { backlog } } = this.#parts;
     this.#local?.close();
+    if (this.#outage) this.#outage.isClosed = true;
     await refreshes.finish(Math.min(settings.maxWait, settings.timeout));
     await Promise.allSettled(this.#invalidations);
     if (!(await backlog.leave(this.#member))) return;
@@ -298,28 +395,41 @@ class Cache {
     if (this.#closing) throw new CacheError("the cache is closed");
   }
 
-  /** @param {Promise<void>} work @param {import("./backlog.js").Kind} kind @param {string[]} items */
+  /** @param {() => Promise<unknown>} work @param {import("./backlog.js").Kind} kind @param {string[]} items */
   async #invalidating(work, kind, items) {
-    const names = kind === "keys" ? items : undefined;
-    const attempt = this.#whileConnected(work);
+    if (!items.length) return;
+    const attempt = this.#store.isKnownDown() ? Promise.reject(new CacheTimeout("the server has not answered the last requests")) : this.#whileConnected(work());
     this.#invalidations.add(attempt);
     try {
       await attempt;
     } catch (cause) {
       if (cause instanceof CacheError && !(cause instanceof CacheTimeout)) throw cause;
       refuseShared(cause);
-      this.#store.backlog.add(this.#member, kind, items);
-      throw new CacheError(`the invalidation failed, and is repeated in the background: ${cause}`, { cause });
+      if (this.#store.isOffline()) this.#store.backlog.isCutOff = true;
+      if (!this.#store.backlog.add(this.#member, kind, items) || !this.#outage || isForbidden(cause)) {
+        throw new CacheError(`the invalidation failed, and is repeated in the background: ${cause}`, { cause });
+      }
+      this.#store.warn("An invalidation failed, and is repeated in the background", cause);
+      this.#outage.begin(kind === "keys" ? items[0] : this.#prefix);
     } finally {
       this.#invalidations.delete(attempt);
-      for (const name of names ?? this.#flights.keys()) this.#flights.delete(name);
-      for (const name of names ?? []) this.#parts.crowds.delete(name);
-      this.#local?.forget(names);
-      if (kind === "tags") noteInvalidated(scopedTags(this.#scope, items));
+      this.#forget(kind, items);
     }
   }
 
-  /** A connected server gets the whole `timeout`, because a pattern may need it. A client without a connection only queues the work. @param {Promise<void>} work */
+  /** Drops what this process knows of invalidated entries. @param {import("./backlog.js").Kind} kind @param {string[]} items */
+  #forget(kind, items) {
+    const names = kind === "keys" ? items : undefined;
+    for (const name of names ?? this.#flights.keys()) this.#flights.delete(name);
+    for (const name of names ?? []) this.#parts.crowds.delete(name);
+    this.#local?.forget(names);
+    if (kind !== "tags") return changes.note(names ? "key" : "prefix", names ?? [this.#prefix]);
+    noteInvalidated(scopedTags(this.#scope, items));
+    changes.note("tag", scopedTags(this.#scope, items));
+    changes.note("scope", [this.#scope]);
+  }
+
+  /** A connected server gets the whole `timeout`, because a pattern may need it. A client without a connection only queues the work. @param {Promise<unknown>} work */
   async #whileConnected(work) {
     const deadline = now() + this.#timeout;
     const ended = work.then(() => true, () => true);
@@ -355,18 +465,52 @@ class Cache {
   /** @param {string} name @param {Call} [call] */
   #kept(name, call) {
     // A notice may still be on its way, and a loader would store what it builds from the old copy for a whole TTL.
-    return this.#local && !call?.isWarming && !outerLoads().length ? this.#local.get(name, typeof call?.ttl === "number" ? call.ttl : Infinity) : undefined;
+    if (!this.#local || call?.isWarming || outerLoads().length) return undefined;
+    const kept = this.#local.get(name, typeof call?.ttl === "number" ? call.ttl : Infinity);
+    if (kept) this.#outage?.keep(name, kept, this.#local.confirmedAt());
+    return kept;
   }
 
-  /** @param {any} value */
-  #hit(value) {
-    this.#store.count("hits");
-    return value;
+  /** Returns this caller's own copy of a value that others share. @param {Pick<Entry, "data" | "isStale">} entry */
+  #hit(entry) {
+    this.#store.countHit(entry);
+    return this.#store.decode(entry.data);
+  }
+
+  /** Returns the value of a hit that this caller has read from a server. @param {string} name @param {Entry} entry @param {Call} [call] */
+  #served(name, entry, call) {
+    this.#local?.put(name, entry);
+    this.#outage?.keep(name, entry);
+    this.#store.countHit(entry);
+    return handed(this.#parts, entry, call).value;
+  }
+
+  /** @param {Entry} copy */
+  #servedCopy(copy) {
+    this.#store.count("outageHits");
+    return this.#hit(copy);
   }
 
   /** @param {Item} item @param {Call} call */
   async #miss(item, call) {
-    return (await new Miss(this.#parts, call).values([item])).get(item.name);
+    return (await this.#misses([item], call)).get(item.name);
+  }
+
+  /** Finds the values that the server has not supplied. @param {Item[]} items @param {Call} call */
+  async #misses(items, call) {
+    const { outage, crowds, refreshes, settings, store } = this.#parts;
+    if (!outage || call.isWarming) return new Miss(this.#parts, call).values(items);
+    const copies = new Map(items.map(({ name, entry }) => [name, outage.insteadOf(name, entry, call.stale)]));
+    const missing = items.filter(({ name }) => !copies.get(name));
+    const due = items.filter(({ name }) => copies.get(name)?.isStale && !crowds.has(name) && !store.isResting(name));
+    if (due.length && settings.backgroundRefresh) refreshes.start(this.#parts, call, due.splice(0));
+    const values = await new Miss(this.#parts, call).values([...missing, ...due]).catch((error) => {
+      if (missing.length || call.signal?.aborted) throw error;
+      store.warn("A refresh failed, so the cached value is served", error);
+      return new Map();
+    });
+    for (const [name, copy] of copies) if (copy && !values.has(name)) values.set(name, this.#servedCopy(copy));
+    return values;
   }
 
   /** Gets a token if the refresh of a stale entry is overdue, so that a hung one does not keep it stale. @param {string} name @param {Entry} entry */
@@ -381,4 +525,4 @@ class Cache {
   }
 }
 
-module.exports = { Cache };
+module.exports = { Cache, insides };

@@ -84,6 +84,7 @@ function keeps(describe, key) {
 class Keys {
   /** The positions of the arguments, and "this", that are known to reach the key or are ignored. @type {Set<number | string>} */
   #covered;
+  #readsThis;
   /** It is unknown if the key needs other arguments than strings. @type {Shape | undefined} */
   #shape;
   /** The shapes that may own some of this function's keys, and the number of known shapes when they were chosen. @type {[Shape[], number]} */
@@ -100,6 +101,7 @@ class Keys {
     this.registry = registryOf(client);
     this.prefix = prefix;
     this.#covered = new Set(/\bthis\b/.test(this.source) ? ignore : [...ignore, "this"]);
+    this.#readsThis = !this.#covered.has("this");
     // Callers such as `map` pass more arguments than a function takes. Its `length` does not count optional ones.
     const hasOptional = /^[^)]*(=(?!>)|\.\.\.)|\barguments\b|\[native code\]/.test(this.source);
     this.count = hasOptional ? Infinity : fn.length;
@@ -153,14 +155,16 @@ class Keys {
     }
   }
 
-  /** @param {import("./index.js").Key} key */
-  claim(key) {
+  /** Objects of different classes may have the same ID. @param {any} self @param {import("./index.js").Key} key */
+  claim(self, key) {
     const [name, { owners }] = [this.prefix + key, this.registry];
     const owner = owners.get(name);
-    if (owner === this.source) return;
+    const own = this.#readsThis ? `${this.source}\0${self?.constructor?.name}` : this.source;
+    if (owner === own) return;
+    if (owner?.startsWith(`${this.source}\0`)) throw new TypeError(`objects of different classes have the same key of ${this.name}: add this.constructor.name to it`);
     if (owner) throw new TypeError(`${this.name} has the same key as another cached function: give each its own text in the key`);
     if (owners.size >= OWNERS_MAX) owners.clear();
-    owners.set(name, this.source);
+    owners.set(name, own);
   }
 
   /** @param {number | "this"} input @param {boolean} isOmitted */

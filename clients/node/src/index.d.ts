@@ -22,7 +22,8 @@ export interface Conversion {
 export function typedJson(classes?: Record<string, Conversion>): Codec;
 
 /** The counters of a cache, which the caching guide describes. */
-export type Stats = Record<"hits" | "misses" | "loads" | "loadErrors" | "waits" | "fallbacks" | "refusedStores", number>;
+export type Counter = "hits" | "staleHits" | "outageHits" | "misses" | "loads" | "loadErrors" | "waits" | "fallbacks" | "refusedStores" | "failedInvalidations";
+export type Stats = Record<Counter | "loadSeconds" | "queuedInvalidations", number>;
 
 /** Times are seconds. */
 export interface Options {
@@ -40,6 +41,8 @@ export interface Options {
   lease?: number;
   /** How long a running load keeps extending its lease: 300. */
   maxLoadTime?: number;
+  /** The most concurrent loads of any kind. Further ones wait until their `timeout`: no limit. */
+  maxLoads?: number;
   /** The most concurrent loads while the server is unavailable, or of callers that have waited twice: no limit. */
   maxFallbackLoads?: number;
   /** Refreshes a value in the background while its caller gets the old one: false. The loader must then not depend on its caller's request. */
@@ -54,12 +57,16 @@ export interface Options {
   jitter?: number;
   /** Turns the local cache on, and is the longest that it keeps a copy. The server's notice of a change drops the copy earlier. */
   localTtl?: number;
-  /** The most entries in the local cache: 1,000. */
+  /** The most entries in the local cache, and the most that are kept for an outage: 1,000. */
   localSize?: number;
+  /** While the server is down, serves the last values for this long after they were known to be valid, and queues invalidations without an error: 0. */
+  outageTtl?: number;
+  /** A client of the reader port, which then serves the fresh values. They may miss other processes' changes of the last two seconds. */
+  readClient?: Client;
   /** Values of more bytes than this are stored and sent compressed with LZ4: none. */
   compressAbove?: number;
   /** Receives the name of a counter whenever it grows by one. */
-  onEvent?: (counter: keyof Stats) => void;
+  onEvent?: (counter: Counter) => void;
   /** Receives warnings, instead of `console.warn`. */
   onWarning?: (message: string) => void;
 }
@@ -104,6 +111,12 @@ export class Cache {
   get<V = unknown>(key: Key): Promise<Cached<V> | undefined>;
   /** Caches a value that the database has committed, and voids the key's running loads. */
   set(key: Key, value: unknown, policy: Omit<Policy, "signal">): Promise<void>;
+  /** Does what `set` does for several keys, in one round trip. It is not atomic. */
+  setMany(values: Iterable<readonly [Key, unknown]>, policy: Omit<Policy, "signal">): Promise<void>;
+  /** Runs `write`, which commits a change and returns the new value, and caches that unless another write may be newer. `version` must grow with each commit of the key. */
+  writeThrough<K extends Key, V>(key: K, write: (key: K) => V | PromiseLike<V>, policy: Omit<Policy<V>, "signal"> & { version?: (value: NonNullable<V>) => number | bigint }): Promise<Cached<V>>;
+  /** Loads and caches a value even if the cached one is fresh, which other callers get meanwhile. It rejects if the cache or the loader fails. */
+  refresh<K extends Key, V>(key: K, loader: Loader<K, V>, policy: Policy<Cached<V>>): Promise<Cached<V>>;
   /** Caches a function under the key and policy that `describe` derives from its arguments. A call rejects if the key omits one whose position is not in `ignore`. */
   cached<A extends unknown[], V, This = unknown>(
     fn: (this: This, ...args: A) => V | PromiseLike<V>,
@@ -120,6 +133,50 @@ export class Cache {
   invalidateMatching(pattern: string): Promise<void>;
   /** Ends the background work and its connections, but not the client. It rejects with `CacheError` if one of this cache's invalidations is still pending. */
   close(): Promise<void>;
+}
+
+/** The last write of a key. */
+export interface Change<V = any> {
+  key: Key;
+  /** `null` stands for a deletion. */
+  value: V | null;
+  /** Grows with each write to the queue. */
+  version: number;
+}
+
+/** A write that the database has refused. */
+export interface DeadLetter<V = any> extends Change<V> {
+  error: string;
+  id: string;
+}
+
+export interface QueueOptions extends Pick<Policy, "ttl" | "stale"> {
+  /** Whether an error of `save` means that the database will never accept a row, which then becomes a dead letter. By default, each row is tried for ever. */
+  refused?: (error: any) => unknown;
+  /** The most changes in one call of `save`: 500. */
+  batchSize?: number;
+  /** How long an idle worker waits before it looks for writes: 0.1. */
+  interval?: number;
+  /** With this many pending keys and dead letters, writes of further keys are rejected: 100,000. */
+  maxPending?: number;
+}
+
+/** A queue of writes on the server, which a worker gives to `save` in batches. From its creation on, the cache's loads return the pending writes. */
+export class WriteBehind<V = any> {
+  constructor(cache: Cache, save: (changes: Change<V>[]) => unknown, options: QueueOptions);
+  /** Queues a key's new value, or `null` for its deletion. After a `CacheError`, the write may or may not be queued. */
+  write(key: Key, value: V | null, options?: { tags?: readonly string[] }): Promise<void>;
+  /** Saves writes until `stop` is called or the cache is closed. One worker of a queue is active, and the others stand by. */
+  run(): Promise<void>;
+  /** Lets `run` end after its current batch, for good. The remaining writes wait for another worker. */
+  stop(): void;
+  /** Saves writes, or waits for the active worker, until the queue is empty. It rejects with `CacheTimeout` after 30 seconds by default. */
+  flush(timeout?: number): Promise<void>;
+  /** Asks the server for the numbers of pending keys and of dead letters. */
+  stats(): Promise<{ pending: number; deadLetters: number }>;
+  /** Returns the oldest refused writes, 100 by default. They stay until they are discarded. */
+  deadLetters(count?: number): Promise<DeadLetter<V>[]>;
+  discard(...letters: DeadLetter<V>[]): Promise<void>;
 }
 
 /** An operation of the cache has failed. If it was an invalidation, the cache repeats it in the background. */

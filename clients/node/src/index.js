@@ -2,5 +2,6 @@
 const { Cache } = require("./cache.js");
 const { typedJson } = require("./codecs.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
+const { WriteBehind } = require("./write-behind.js");
 
-module.exports = { Cache, CacheError, CacheTimeout, TagsUnsupported, typedJson };
+module.exports = { Cache, CacheError, CacheTimeout, TagsUnsupported, WriteBehind, typedJson };

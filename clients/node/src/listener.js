@@ -36,7 +36,8 @@ class Listener {
       this.local.forget();
       while (!this.#hasEnded && now() < this.local.readAt + Math.max(IDLE, this.local.ttl)) {
         const sent = now();
-        const [view] = await Promise.all([this.#view(watcher), ...subscribers.map((line) => within(line.send(["PING"]), SILENCE))]);
+        // On a subscribed connection, iovalkey and ioredis before 5.9 know this command only in lower case.
+        const [view] = await Promise.all([this.#view(watcher), ...subscribers.map((line) => within(line.send(["ping"]), SILENCE))]);
         if (JSON.stringify(view) !== JSON.stringify(slots)) break;
         // A reply follows all notices from before its request.
         this.heardUntil = sent + SILENCE;
@@ -89,4 +90,4 @@ class Listener {
   }
 }
 
-module.exports = { Listener };
+module.exports = { Listener, SILENCE };

@@ -63,6 +63,8 @@ async function around(hook, run) {
 /** One call of a loader. */
 class Load {
   isDone = false;
+  /** It counts for `maxLoads`. */
+  hasSlot = false;
   /** The tags of the cached values that the loader has read, with their scopes. @type {Set<string>} */
   inherited = new Set();
   /** The call's tags, and those that the loader has added. @type {string[]} */
@@ -100,6 +102,7 @@ class Load {
       this.#sharesError = false;
       if (this.call.isWarming || this.call.signal?.aborted || !(await this.#hasCachedValues())) throw error;
       this.parts.store.warn("A refresh failed, so the cached value is served", error);
+      for (const { entry } of this.items) if (entry.isStale) this.parts.store.count("staleHits");
       return this.items;
     }
   }
@@ -140,19 +143,31 @@ class Load {
   }
 
   async #run() {
-    const { store, fallbackLoads } = this.parts;
+    const { store, fallbackLoads, loadSlots } = this.parts;
     this.#renewal = store.renew(this.items);
     runningLoads++;
     try {
       // A nested load takes no permit, because the outer loads might hold them all.
-      if (this.items.some(({ entry }) => entry.state === "down" && !entry.isFull) && ![this, ...this.#outer].some((load) => load.hasPermit)) {
-        await fallbackLoads.acquire(this.call.deadline);
+      const isLimited = !this.#outer.some((load) => load.hasSlot);
+      if (isLimited && this.#isDown() && ![this, ...this.#outer].some((load) => load.hasPermit)) {
+        await fallbackLoads.acquire(this.call.deadline, "the cache is unavailable, and 'maxFallbackLoads' loads are already running");
         this.hasPermit = true;
         this.#controller.signal.throwIfAborted();
       }
+      if (isLimited && loadSlots) {
+        // A caller that has a value to serve does not wait.
+        const hasValues = !this.#isBackground && !this.call.isWarming && this.items.every(({ entry }) => entry.state === "hit");
+        await loadSlots.acquire(hasValues ? -Infinity : this.call.deadline, "'maxLoads' loads are already running");
+        this.hasSlot = true;
+        this.#controller.signal.throwIfAborted();
+        // The loads of one key may have queued up, and only the first must run.
+        if (this.items.every(({ crowd, entry: { token, lease } }) => (!token || lease) && accepts(this.call, crowd.result))) {
+          return this.items.map(({ key, name, crowd: { result } }) => ({ key, name, entry: { ...result, value: store.decode(result.data) } }));
+        }
+      }
       return await this.#loadAndStore();
     } catch (error) {
-      for (const { name, entry } of this.items) if (entry.state === "hit") store.rest(name);
+      for (const { name, entry } of this.items) if (entry.state === "hit" || store.isOut) store.rest(name);
       store.count("loadErrors");
       if (!this.#isBackground) handTags(this.parts, this.#tags);
       // The waiters must have the error before the release lets one of them take the lease.
@@ -164,6 +179,10 @@ class Load {
       clearInterval(this.#renewal);
       this.#finish();
     }
+  }
+
+  #isDown() {
+    return this.items.some(({ entry }) => entry.state === "down" && !entry.isFull);
   }
 
   #release() {
@@ -181,6 +200,7 @@ class Load {
       crowd.dismissIfEmpty();
     }
     if (this.hasPermit) this.parts.fallbackLoads.release();
+    if (this.hasSlot) this.parts.loadSlots?.release();
     // Before Node 24, an enabled storage slows down every promise of the process.
     if (!--runningLoads) context.disable();
   }
@@ -193,13 +213,21 @@ class Load {
     const validAt = now();
     for (const item of items) item.began = validAt;
     const tags = this.#tags;
-    const keys = items.map(({ key }) => key);
+    const isCutOff = this.#isDown() && (store.isOut || store.backlog.isCutOff || store.isKnownDown());
+    // The writes that wait in a write-behind queue are newer than the source. They are unknown if that cannot be read.
+    const pending = !parts.pending ? new Map() : isCutOff ? undefined : await parts.pending(items.map(({ name }) => name));
+    const keys = items.filter(({ name }) => !pending?.has(name)).map(({ key }) => key);
     // Awaiting within the context extends it to query builders, which start their work in `then`.
     const load = async () => await call.loader(call.isBatch ? keys : keys[0], { addTags: (...more) => void tags.push(...more), signal: this.#controller.signal });
     /** @type {unknown} */
-    let result;
+    let result = [];
     const run = async () => void (result = await context.run([this, ...this.#outer], load));
-    await (this.#isBackground ? around(parts.settings.aroundRefresh, run) : run());
+    const began = now();
+    try {
+      if (keys.length) await (this.#isBackground ? around(parts.settings.aroundRefresh, run) : run());
+    } finally {
+      store.counts.loadSeconds += now() - began;
+    }
     this.#hasLoaded = true;
     clearTimeout(this.#abortion);
     const byName = call.isBatch && new Map(pairsOf(result).map(([key, value]) => [parts.name(key), value]));
@@ -209,11 +237,14 @@ class Load {
     const isCacheable = store.acceptsTags(scoped);
     const stores = items.map(async ({ key, name, crowd, entry: old }) => {
       const { state, token, lease } = old;
-      const value = byName ? byName.get(name) : result;
+      const value = pending?.has(name) ? store.decode(pending.get(name)) : byName ? byName.get(name) : result;
       const [data, times] = [store.encode(value), timesOf(call, value)];
       /** @type {Item["entry"]} */
-      const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data), tags: allTags };
-      if (isCacheable && times) {
+      const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data), tags: allTags, freshUntil: times ? now() + times.ttl : -Infinity };
+      if (!pending) {
+        call.outcomes?.set(name, "failed");
+        await store.release(name, old);
+      } else if (isCacheable && times) {
         // A miss has no token only on a server without leases.
         const written = (token || state === "miss") && (await store.write(name, entry, times, scoped));
         call.outcomes?.set(name, written || (state === "down" ? "failed" : "refused"));
@@ -222,6 +253,7 @@ class Load {
       }
       // The notice of this store may arrive after the caller's next read.
       parts.local?.forget([name]);
+      parts.outage?.keep(name, entry);
       crowd.observe(entry);
       return { key, name, entry };
     });

@@ -1,7 +1,7 @@
 // The optional cache in the memory of the process. It serves copies only while its listener receives invalidations.
 "use strict";
 const { setImmediate: nextTurn } = require("node:timers/promises");
-const { Listener } = require("./listener.js");
+const { Listener, SILENCE } = require("./listener.js");
 const { now } = require("./waiting.js");
 
 const CHANGES_MAX = 10_000;
@@ -62,6 +62,11 @@ class Local {
   close() {
     this.#listener?.close();
     this.#retryAt = Infinity;
+  }
+
+  /** The time until which all notices have arrived. */
+  confirmedAt() {
+    return (this.#listener?.heardUntil ?? -Infinity) - SILENCE;
   }
 
   #isCurrent() {

@@ -87,7 +87,7 @@ class Miss {
 
   /** Tells the crowds what the server has answered, and takes the valid results. Returns the keys that this call must load. */
   #collect() {
-    const { began, isBatch } = this.call;
+    const [{ began, isBatch, isWarming }, { outage }] = [this.call, this.parts];
     /** @type {Map<Place, Entry>} */
     const own = new Map();
     for (const place of this.#places) {
@@ -100,10 +100,16 @@ class Miss {
         handTags(this.parts, crowd.failure.tags, crowd.failure.inherited);
         throw crowd.failure.error;
       }
+      const copy = !isWarming && outage?.get(name);
       if (reply && this.#mustLoad(reply)) {
         own.set(place, reply);
       } else if (hasResult) {
         this.#values.set(name, this.parts.store.decode(handed(this.parts, crowd.result, this.call).data));
+        outage?.keep(name, crowd.result);
+        this.#leave(place);
+      } else if (copy) {
+        // In an outage, a load that began before this call is recent enough.
+        this.#values.set(name, this.parts.store.decode(copy.data));
         this.#leave(place);
       } else if (this.#outer.some((load) => load.parts === this.parts && load.names.has(name))) {
         // The outer load holds the lease, and would wait for itself.

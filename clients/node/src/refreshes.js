@@ -19,7 +19,7 @@ class Refreshes {
     // A reply may have been on its way when the pause began.
     const unused = new Set(due.filter(({ name }) => store.isResting(name)));
     const wanted = new Set(settings.backgroundRefresh ? due.filter((item) => !unused.has(item)) : []);
-    if (wanted.size && !this.#start(parts, call, [...wanted])) {
+    if (wanted.size && !this.start(parts, call, [...wanted])) {
       store.warnOnce("refreshes", `'maxRefreshes' (${settings.maxRefreshes}) refreshes are running, so further stale values are served without one. Check the source, or raise that option.`);
       for (const item of wanted) {
         store.rest(item.name);
@@ -31,7 +31,7 @@ class Refreshes {
   }
 
   /** @param {Parts} parts @param {Call} call @param {Item[]} items */
-  #start(parts, call, items) {
+  start(parts, call, items) {
     if (this.#running.size >= parts.settings.maxRefreshes || this.#isClosed) return false;
     const load = new Load(parts, call, items.map((item) => ({ ...item, crowd: Crowd.of(parts.crowds, item.name) })), false);
     const ended = load.inBackground().catch((error) => parts.store.warn("A refresh failed, so the cached value is served", error));

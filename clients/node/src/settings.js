@@ -4,7 +4,7 @@ const { defaultCodec } = require("./codecs.js");
 
 const MAX_WAIT = 2;
 
-/** @typedef {Required<import("./index.js").Options>} Settings */
+/** @typedef {Required<Omit<import("./index.js").Options, "readClient">> & {readClient?: import("./index.js").Client}} Settings */
 
 /** @param {string} name @param {import("./index.js").Options} options @returns {Settings} */
 function settingsFor(name, options) {
@@ -19,6 +19,7 @@ function settingsFor(name, options) {
     requestTimeout: 2,
     lease: 10,
     maxLoadTime: 300,
+    maxLoads: Infinity,
     maxFallbackLoads: Infinity,
     backgroundRefresh: false,
     aroundRefresh: (refresh) => refresh(),
@@ -27,6 +28,8 @@ function settingsFor(name, options) {
     jitter: 0.1,
     localTtl: 0,
     localSize: 1000,
+    outageTtl: 0,
+    readClient: undefined,
     compressAbove: Infinity,
     onEvent: () => {},
     onWarning: (message) => console.warn(`larder-cache: ${message}`),
@@ -35,13 +38,14 @@ function settingsFor(name, options) {
     if (!(option in settings)) throw new TypeError(`unknown option '${option}'`);
     if (value !== undefined) Object.assign(settings, { [option]: value });
   }
-  for (const option of /** @type {const} */ (["timeout", "maxWait", "requestTimeout", "lease", "maxLoadTime", "maxFallbackLoads", "maxRefreshes", "localSize"])) {
+  for (const option of /** @type {const} */ (["timeout", "maxWait", "requestTimeout", "lease", "maxLoadTime", "maxLoads", "maxFallbackLoads", "maxRefreshes", "localSize"])) {
     if (!(settings[option] > 0)) throw new RangeError(`${option} must be above 0`);
   }
   if (!(settings.lease <= 3600 && settings.jitter >= 0 && settings.jitter <= 1 && settings.localTtl >= 0)) {
     throw new RangeError("lease must be at most 3600, jitter from 0 to 1, and localTtl at least 0");
   }
-  if (!(settings.refreshPause >= 0)) throw new RangeError("refreshPause must be at least 0");
+  if (!(settings.refreshPause >= 0 && settings.outageTtl >= 0)) throw new RangeError("refreshPause and outageTtl must be at least 0");
+  if (settings.readClient && settings.localTtl) throw new TypeError("readClient cannot be combined with localTtl, because a copy from a replica could miss its notice");
   if (!(settings.compressAbove >= 0)) throw new RangeError("compressAbove must be at least 0");
   settings.requestTimeout = Math.min(settings.requestTimeout, settings.timeout);
   return settings;

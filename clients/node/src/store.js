@@ -37,6 +37,8 @@ const RESTS_MAX = 10_000;
 const UNTAGGED_TOKEN = 16;
 /** After a value of this size, a cache asks for compressed values, which another process may have stored. */
 const LARGE = 16 << 10;
+/** The keys of a write-behind queue contain this, and no pattern deletes them. */
+const QUEUE_MARK = "\0writes{";
 const UNKNOWN = /unknown command|unsupported command|command called from script/;
 // CACHE.SET has no option for this. Byte 3 of an entry tells the server and the Rust client that its value is an LZ4 block.
 const SET_COMPRESSED = `
@@ -49,6 +51,11 @@ const OTHER_FORMAT = /not a cache entry|larder-client|entry is damaged|tags are 
 const empty = (state, validAt = -Infinity, token = null) => ({ state, validAt, data: null, token, value: null });
 /** @param {Entry} entry */
 const ownsLease = (entry) => Boolean(entry.token && !entry.lease);
+
+/** @param {unknown} error */
+const isUnknown = (error) => UNKNOWN.test(`${error}`);
+/** @param {unknown} error */
+const isForbidden = (error) => /NOPERM|NOAUTH|WRONGPASS/.test(`${error}`);
 
 /** What a stale entry is to a caller that has given no `stale`. @param {Entry} entry @param {boolean} hasShared @returns {Entry} */
 function withoutValue(entry, hasShared) {
@@ -90,12 +97,14 @@ class Store {
   #rests = new Map();
   #warned = new Set();
   #orphans;
-  counts = { hits: 0, misses: 0, loads: 0, loadErrors: 0, waits: 0, fallbacks: 0, refusedStores: 0 };
+  /** The cache rides out an outage, and no read asks the server. */
+  isOut = false;
+  counts = { hits: 0, staleHits: 0, outageHits: 0, misses: 0, loads: 0, loadErrors: 0, loadSeconds: 0, waits: 0, fallbacks: 0, refusedStores: 0, failedInvalidations: 0 };
 
   /** @param {import("./driver.js").Driver} driver @param {import("./settings.js").Settings} settings */
   constructor(driver, settings, backlog = new Backlog()) {
     this.backlog = backlog;
-    this.#wantsDetails = settings.compressAbove < Infinity || settings.localTtl > 0;
+    this.#wantsDetails = settings.compressAbove < Infinity || settings.localTtl > 0 || settings.outageTtl > 0;
     this.#driver = driver;
     this.#settings = settings;
     this.#orphans = new Orphans((...words) => this.#send(...words), settings.lease);
@@ -109,11 +118,45 @@ class Store {
 
   /** @param {Word[]} words @param {Word} key */
   async request(words, key) {
-    return within(this.#driver.send(words, key), this.#settings.requestTimeout);
+    return this.#noted(within(this.#driver.send(words, key), this.#settings.requestTimeout));
+  }
+
+  /** Like `request`, but it outlasts a failover. @param {Word[]} words @param {Word} key */
+  async requestPatiently(words, key) {
+    return this.#soon(this.#driver.send(words, key));
+  }
+
+  /** Records whether the server has answered. @param {Promise<any>} request */
+  async #noted(request) {
+    try {
+      const reply = await request;
+      this.backlog.isCutOff = false;
+      return reply;
+    } catch (error) {
+      this.backlog.isCutOff = !isRefusal(error);
+      throw error;
+    }
+  }
+
+  /** Whether a request would only wait for its timeout. A repetition or a probe will find out when that changes. */
+  isKnownDown() {
+    if (this.isOut || (this.backlog.isCutOff && !this.backlog.isEmpty)) return true;
+    return this.#failures >= FAILURES_BEFORE_PAUSE && (now() < this.#pausedUntil || this.#driver.isReconnecting());
+  }
+
+  /** Whether the server has only GET and SET. */
+  isPlain() {
+    return now() < this.#plainUntil;
+  }
+
+  /** Whether the server's replies lack the tags of their entries. */
+  lacksTags() {
+    return now() < this.#untaggedUntil;
   }
 
   /** After several timeouts in a row, only one read per pause tries the server. */
   #isPaused() {
+    if (this.isOut) return true;
     if (this.#failures < FAILURES_BEFORE_PAUSE) return false;
     if (now() < this.#pausedUntil || this.#driver.isReconnecting()) return true;
     this.#pausedUntil = now() + PAUSE;
@@ -163,7 +206,7 @@ class Store {
   }
 
   /** Whether the entry may be one whose invalidation has failed. @param {string} name */
-  #bypasses(name) {
+  bypasses(name) {
     if (this.backlog.isEmpty || !this.backlog.covers(name, this.#driver.prefix + this.#settings.tagScope)) return false;
     this.warn("Reads go to the loader", "an invalidation has failed, and is being repeated");
     return true;
@@ -175,7 +218,7 @@ class Store {
    */
   #askEntry(name, options, shares = false) {
     const isNested = outerLoads().length > 0;
-    const wantsTags = (shares || isNested || this.#settings.localTtl || !this.backlog.isEmpty) && now() >= this.#untaggedUntil;
+    const wantsTags = (shares || isNested || this.#settings.localTtl || this.#settings.outageTtl || !this.backlog.isEmpty) && now() >= this.#untaggedUntil;
     const words = ["CACHE.GET", name, ...options];
     if (wantsTags || this.#wantsDetails) words.push("DETAILS", "LZ4");
     if (!wantsTags) return this.#driver.send(words, name);
@@ -207,7 +250,13 @@ class Store {
     this.#settings.onWarning(message);
   }
 
-  /** @param {keyof import("./index.js").Stats} counter */
+  /** @param {Pick<Entry, "isStale">} entry */
+  countHit({ isStale }) {
+    this.count("hits");
+    if (isStale) this.count("staleHits");
+  }
+
+  /** @param {import("./index.js").Counter} counter */
   count(counter) {
     this.counts[counter]++;
     try {
@@ -250,7 +299,7 @@ class Store {
   async read(name, reader, shares = false) {
     const hasTags = reader.tags.length > 0;
     const sent = now();
-    if (this.#bypasses(name) || this.#isPaused()) return empty("down");
+    if (this.bypasses(name) || this.#isPaused()) return empty("down");
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
     let request;
     try {
@@ -262,6 +311,7 @@ class Store {
       if (this.#lacksDetails(reply)) return this.read(name, reader, shares);
       const [state, data, token, ageMs, id] = reply;
       this.#failures = 0;
+      this.backlog.isCutOff = false;
       const entry = !data && `${state}` !== "absent" ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token, state);
       if (!entry) return this.#discard(name);
       if (id) entry.lease = { id: `${id}`, began: now() - ageMs / 1000 };
@@ -282,7 +332,7 @@ class Store {
   /** Reads without taking a lease. @param {string} name @param {boolean} hasTags @returns {Promise<Entry>} */
   async peek(name, hasTags) {
     const sent = now();
-    if (this.#bypasses(name) || this.#isPaused()) return empty("down");
+    if (this.bypasses(name) || this.#isPaused()) return empty("down");
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
     try {
       const reply = await within(this.#askEntry(name, ["LEASE", "0"]), this.#settings.requestTimeout);
@@ -326,11 +376,51 @@ class Store {
     try {
       const data = await this.#send("GET", name);
       this.#failures = 0;
-      if (!data || data.toString("latin1", 0, ENTRY_MAGIC.length) === ENTRY_MAGIC) return empty("miss", sent);
-      return this.#hit(sent, PLAIN_ABSENT.equals(data) ? null : data, null) ?? empty("miss", sent);
+      return this.#plainEntry(sent, data);
     } catch (error) {
       return this.#failed(error);
     }
+  }
+
+  /** @param {number} sent @param {Buffer | null} data */
+  #plainEntry(sent, data) {
+    if (!data || data.toString("latin1", 0, ENTRY_MAGIC.length) === ENTRY_MAGIC) return empty("miss", sent);
+    return this.#hit(sent, PLAIN_ABSENT.equals(data) ? null : data, null) ?? empty("miss", sent);
+  }
+
+  /** Rejects with the client's error. @param {string} name @param {boolean} isPlain */
+  async readReplica(name, isPlain) {
+    const sent = now();
+    if (isPlain) return this.#plainEntry(sent, await this.#send("GET", name));
+    const [state, data] = await this.#send("CACHE.PEEK", name, "DETAILS", "LZ4", "WITHTAGS");
+    return data ? this.#hit(sent, data, null, state) : undefined;
+  }
+
+  /**
+   * Takes the lease even of a fresh entry. Returns undefined if the server cannot do that, or the entry is unreadable.
+   * @param {string} name @param {boolean} hasTags @returns {Promise<Entry | undefined>}
+   */
+  async force(name, hasTags) {
+    if (this.isOut || this.bypasses(name)) return empty("down");
+    const sent = now();
+    try {
+      const [state, data, token] = await this.#send("CACHE.GET", name, ...this.#lease, "FORCE", "DETAILS", "LZ4");
+      if (!data) return empty(token ? "miss" : "busy", sent, token);
+      return token ? this.#hit(sent, data, token, state) : empty("down");
+    } catch (error) {
+      if (/syntax error/.test(`${error}`) || OTHER_FORMAT.test(`${error}`)) return undefined;
+      if (!isUnknown(error)) return this.#failed(error);
+    }
+    this.#fallBack(hasTags);
+    return empty("miss", sent);
+  }
+
+  /** @param {string} name @returns {Promise<Buffer | undefined>} */
+  async reserve(name) {
+    return this.#send("CACHE.RESERVE", name, `${millis(this.#settings.lease)}`).catch((error) => {
+      refuseShared(error);
+      if (isUnknown(error)) this.warnOnce("reserve", "The server lacks CACHE.RESERVE, which needs Larder 0.8. A write-through only invalidates its key.");
+    });
   }
 
   /**
@@ -363,7 +453,7 @@ class Store {
   /** @param {unknown} cause @returns {Entry} */
   #failed(cause) {
     refuseShared(cause);
-    if (/WRONGTYPE|NOPERM|NOAUTH|WRONGPASS/.test(`${cause}`)) throw new CacheError(`the server refuses the read: ${cause}`, { cause });
+    if (isForbidden(cause) || /WRONGTYPE/.test(`${cause}`)) throw new CacheError(`the server refuses the read: ${cause}`, { cause });
     if (/\bOOM /.test(`${cause}`)) {
       this.warn("The cache is full, so loaded values are not stored", cause);
       return { ...empty("down"), isFull: true };
@@ -403,12 +493,12 @@ class Store {
   }
 
   /**
-   * Stores a value without a token, which ends the lease of any running load.
-   * @param {string} name @param {Buffer | null} data @param {{ttl: number, stale: number}} times @param {string[]} tags
+   * Stores a value from its writer, which ends the lease of any running load. If the server refuses a condition, it keeps no older value.
+   * @param {string} name @param {Buffer | null} data @param {{ttl: number, stale: number}} times @param {string[]} tags @param {Word[]} condition
    */
-  async put(name, data, times, tags) {
+  async put(name, data, times, tags, condition = []) {
     try {
-      await this.#set(name, data, times, tags, []);
+      if (!Number(await this.#set(name, data, times, tags, condition))) this.count("refusedStores");
     } catch (error) {
       if (tags.length && (UNKNOWN.test(`${error}`) || /tags are off|syntax error/.test(`${error}`))) throw new TagsUnsupported();
       if (UNKNOWN.test(`${error}`)) {
@@ -416,7 +506,7 @@ class Store {
         await this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(times.ttl)}`);
       } else if (OTHER_FORMAT.test(`${error}`) || /WRONGTYPE/.test(`${error}`)) {
         await this.#send("DEL", name);
-        await this.#set(name, data, times, tags, []);
+        await this.#set(name, data, times, tags, condition);
       } else {
         refuseShared(error);
         throw error;
@@ -470,7 +560,7 @@ class Store {
 
   /** A read has the loader to turn to, whereas a deletion should outlast a failover. @param {Promise<unknown>} request */
   #soon(request) {
-    return within(request, Math.min(2.5 * this.#settings.requestTimeout, this.#settings.timeout));
+    return this.#noted(within(request, Math.min(2.5 * this.#settings.requestTimeout, this.#settings.timeout)));
   }
 
   /** @param {string} scope @param {string[]} names */
@@ -499,7 +589,7 @@ class Store {
       let cursor = "0";
       do {
         const [next, names] = await primary.send(["SCAN", cursor, "MATCH", pattern, "COUNT", "1000"]);
-        await this.delete(names);
+        await this.delete(names.filter((/** @type {Buffer} */ name) => !name.includes(QUEUE_MARK)));
         cursor = `${next}`;
       } while (cursor !== "0");
     }
@@ -524,4 +614,4 @@ class Store {
   }
 }
 
-module.exports = { SharedKey, Store, TAGS_MAX, empty, ownsLease, refuseShared, scopedTags };
+module.exports = { QUEUE_MARK, SharedKey, Store, TAGS_MAX, empty, isForbidden, isUnknown, ownsLease, refuseShared, scopedTags };

@@ -1,6 +1,6 @@
 // A client that keeps a cache in memory, for the unit tests of an application. testing.d.ts describes it.
 "use strict";
-const { now } = require("./waiting.js");
+const { MemoryQueue } = require("./memory-queue.js");
 
 /**
  * @typedef {object} Stored Times are milliseconds. A key that is loaded for the first time has a lease, and an `until` that is over.
@@ -8,11 +8,14 @@ const { now } = require("./waiting.js");
  * @property {string[]} tags
  * @property {number} freshUntil
  * @property {number} until
+ * @property {number} [version]
  * @property {{id: string, began: number, until: number}} [lease]
  */
 
 const DEFAULT_LEASE_MS = 10_000;
 const ID_LENGTH = 16;
+/** The token of a write-through begins with this digit. */
+const RESERVED = "8";
 
 /** @param {number} byte */
 const literal = (byte) => `\\x${byte.toString(16).padStart(2, "0")}`;
@@ -37,6 +40,8 @@ class MemoryClient {
   #number = 0;
   /** @type {Map<string, number>} */
   #invalidated = new Map();
+  /** @type {Map<string, MemoryQueue>} */
+  #queues = new Map();
   #skipped = 0;
   #now = 0;
 
@@ -48,15 +53,27 @@ class MemoryClient {
 
   clear() {
     this.#records.clear();
+    this.#queues.clear();
   }
 
   /** @param {(string | Uint8Array)[]} command */
   async sendCommand(command) {
     const [name, key, ...words] = command.map((word) => Buffer.from(word).toString("latin1"));
-    this.#now = (now() + this.#skipped) * 1000;
+    this.#now = Date.now() + this.#skipped * 1000;
     switch (name) {
       case "CACHE.GET":
-        return this.#get(key, words).map((it) => (typeof it === "string" ? Buffer.from(it) : it));
+      case "CACHE.PEEK":
+        return this.#get(key, name === "CACHE.GET" ? words : ["LEASE", "0", ...words]).map((it) => (typeof it === "string" ? Buffer.from(it) : it));
+      case "CACHE.RESERVE": {
+        const lease = { id: RESERVED + this.#next().slice(1), began: this.#now, until: this.#now + Number(words[0]) };
+        this.#records.set(key, { value: null, tags: [], freshUntil: 0, until: 0, lease });
+        return Buffer.from(lease.id + this.#next());
+      }
+      case "EVAL": {
+        const queue = this.#queues.get(words[1]) ?? new MemoryQueue();
+        this.#queues.set(words[1], queue);
+        return queue.run(key, words.slice(4), this.#now);
+      }
       case "CACHE.SET":
         return this.#set(key, words);
       case "CACHE.EXTEND":
@@ -100,15 +117,16 @@ class MemoryClient {
     const tags = words.includes("WITHTAGS") ? [record.tags.map((tag) => Buffer.from(tag, "latin1"))] : [];
     const value = isServable && words.includes("DETAILS") ? [Math.max(0, Math.ceil(record.freshUntil - this.#now)), Buffer.from("plain"), data, ...tags] : data;
     const state = !isServable ? "miss" : !data ? "absent" : isFresh ? "hit" : "stale";
-    if (isFresh || !leaseMs) return [state, value, null];
-    if (!record.lease) {
+    const [isForced, isReserved] = [words.includes("FORCE"), record.lease?.id.startsWith(RESERVED)];
+    if ((isFresh && !isForced) || !leaseMs) return [state, value, null];
+    if (!record.lease || (isForced && !isReserved)) {
       const lease = { id: this.#next(), began: this.#now, until: this.#now + leaseMs };
       this.#records.set(key, { ...record, lease });
       return [state, value, lease.id + this.#next()];
     }
     const [{ id, began }, head] = [record.lease, [isServable ? state : "busy", value]];
     const age = Math.floor(this.#now - began);
-    return shareMs === undefined ? [...head, null] : [...head, age >= shareMs ? id + this.#next() : null, age, id];
+    return shareMs === undefined ? [...head, null] : [...head, age >= shareMs && !isReserved ? id + this.#next() : null, age, id];
   }
 
   /** @param {string} key @param {string[]} words */
@@ -116,15 +134,27 @@ class MemoryClient {
     // TAGS is the last option, and a tag may be spelled like another.
     const tags = rest.includes("TAGS") ? rest.splice(rest.indexOf("TAGS")).slice(2) : [];
     const option = (/** @type {string} */ name) => (rest.includes(name) ? rest[rest.indexOf(name) + 1] : "");
-    const token = option("TOKEN");
+    const [token, version] = [option("TOKEN"), Number(option("VERSION"))];
+    if (token.startsWith(RESERVED) && !this.#admitsWrite(key, token, version)) return 0;
     if (token && !this.#lease(key, token)) return 0;
     if (token && tags.some((tag) => (this.#invalidated.get(tag) ?? 0) > parseInt(token.slice(ID_LENGTH), 16))) {
       this.#moveEnd(key, token, () => 0);
       return 0;
     }
     const freshUntil = this.#now + Number(option("TTL"));
-    this.#records.set(key, { value: rest.includes("ABSENT") ? null : Buffer.from(value, "latin1"), tags, freshUntil, until: freshUntil + Number(option("STALE")) });
+    const data = rest.includes("ABSENT") ? null : Buffer.from(value, "latin1");
+    this.#records.set(key, { value: data, tags, freshUntil, until: freshUntil + Number(option("STALE")), version: version || this.#find(key)?.version });
     return 1;
+  }
+
+  /** @param {string} key @param {string} token @param {number} version */
+  #admitsWrite(key, token, version) {
+    const record = this.#find(key);
+    const [known, isOwn] = [record?.version ?? 0, this.#lease(key, token)];
+    if (isOwn && known < Math.max(version, 1)) return true;
+    if (version && !isOwn && record?.lease?.id.startsWith(RESERVED)) record.version = Math.max(known, version);
+    else if (!(version && record?.until && known >= version)) this.#records.delete(key);
+    return false;
   }
 
   /** @param {string} key @param {string} token @param {(until: number) => number} move */

@@ -68,13 +68,13 @@ class Semaphore {
     return true;
   }
 
-  /** @param {number} deadline */
-  async acquire(deadline) {
+  /** @param {number} deadline @param {string} refusal The message of the error at the deadline. */
+  async acquire(deadline, refusal) {
     if (this.tryAcquire()) return;
     let wake = () => {};
     const woken = new Promise((resolve) => this.#waiters.add((wake = () => resolve(null))));
     await within(woken, deadline - now()).catch(() => {
-      if (this.#waiters.delete(wake)) throw new CacheTimeout("the cache is unavailable, and 'maxFallbackLoads' loads are already running");
+      if (this.#waiters.delete(wake)) throw new CacheTimeout(refusal);
     });
   }
 

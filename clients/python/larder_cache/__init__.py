@@ -4,5 +4,10 @@ from ._api import AsyncCache, Cache, CachedFunction
 from ._codecs import Codec, TypedJson
 from ._options import CacheError, CacheTimeout, Options, TagsUnsupported
 from ._parts import add_tags
+from ._write_behind import AsyncWriteBehind, WriteBehind
+from ._write_queue import Change, DeadLetter
 
-__all__ = ["AsyncCache", "Cache", "CacheError", "CacheTimeout", "CachedFunction", "Codec", "Options", "TagsUnsupported", "TypedJson", "add_tags"]
+__all__ = [
+    "AsyncCache", "AsyncWriteBehind", "Cache", "CacheError", "CacheTimeout", "CachedFunction", "Change", "Codec", "DeadLetter", "Options",
+    "TagsUnsupported", "TypedJson", "WriteBehind", "add_tags",
+]

@@ -4,7 +4,8 @@ import functools
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, Unpack, cast
 
-from ._engine import Engine, Key
+from ._core import Key
+from ._engine import Engine
 from ._globs import escaped
 from ._lifetime import Lifetime, Seconds, Ttl
 from ._loading import Call
@@ -41,7 +42,8 @@ class CachedFunction(Protocol[P, Result_co, Done_co]):
 
 def open_engine(runtime: type[Threads | Tasks], client: Client, name: str, options: Options) -> Engine:
     settings = settings_for(**{**options, "tag_scope": options.get("tag_scope") or name})
-    return Engine(Store(runtime(client, settings), settings), name + ":", [escaped(name) + ":*"])
+    replicas = None if settings.read_client is None else Store(runtime(settings.read_client, settings), settings)
+    return Engine(Store(runtime(client, settings), settings), name + ":", [escaped(name) + ":*"], replicas)
 
 
 class Cache:
@@ -78,7 +80,24 @@ class Cache:
 
     def set(self, key: Key, value: Any, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()) -> None:
         """Caches a value that the database has committed, and voids the key's running loads."""
-        finish(self._engine.put(key, value, Lifetime(ttl, stale), tags))
+        finish(self._engine.put({key: value}, Lifetime(ttl, stale), tags))
+
+    def set_many(self, values: Mapping[K, Any], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()) -> None:
+        """Does what `set` does for several keys, in one round trip. It is not atomic."""
+        finish(self._engine.put(values, Lifetime(ttl, stale), tags))
+
+    def write_through(
+        self, key: K, write: Callable[[K], V], *,
+        ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), version: Callable[[V], int] | None = None,
+    ) -> V:
+        """Runs `write(key)`, which commits a change and returns the new value, and caches that unless another write may be newer."""
+        value: V = finish(self._engine.write_through(key, write, Lifetime(ttl, stale), tags, version))
+        return value
+
+    def refresh(self, key: K, loader: Callable[[K], V], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()) -> V:
+        """Loads and caches a value even if the cached one is fresh, which other callers get meanwhile. It fails if the cache or the loader does."""
+        value: V = finish(self._engine.refresh(key, Call(loader, ttl, stale, tags, self._timeout)))
+        return value
 
     def cached(
         self, key: str, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), ignore: Sequence[str] = (),
@@ -103,9 +122,9 @@ class Cache:
 
         return decorate
 
-    def stats(self) -> dict[str, int]:
+    def stats(self) -> dict[str, float]:
         """Returns this object's counters, which the caching guide describes."""
-        return dict(self._engine.store.counts)
+        return self._engine.stats()
 
     def invalidate(self, *keys: Key) -> None:
         """Deletes keys, and keeps their running loads from being stored. After a `CacheError`, the cache repeats that by itself."""
@@ -164,7 +183,24 @@ class AsyncCache:
 
     async def set(self, key: Key, value: Any, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()) -> None:
         """Caches a value that the database has committed, and voids the key's running loads."""
-        await self._engine.put(key, value, Lifetime(ttl, stale), tags)
+        await self._engine.put({key: value}, Lifetime(ttl, stale), tags)
+
+    async def set_many(self, values: Mapping[K, Any], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()) -> None:
+        """Does what `set` does for several keys, in one round trip. It is not atomic."""
+        await self._engine.put(values, Lifetime(ttl, stale), tags)
+
+    async def write_through(
+        self, key: K, write: Callable[[K], Awaitable[V]], *,
+        ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), version: Callable[[V], int] | None = None,
+    ) -> V:
+        """Runs `write(key)`, which commits a change and returns the new value, and caches that unless another write may be newer."""
+        value: V = await self._engine.write_through(key, write, Lifetime(ttl, stale), tags, version)
+        return value
+
+    async def refresh(self, key: K, loader: Callable[[K], Awaitable[V]], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()) -> V:
+        """Loads and caches a value even if the cached one is fresh, which other callers get meanwhile. It fails if the cache or the loader does."""
+        value: V = await self._engine.refresh(key, Call(loader, ttl, stale, tags, self._timeout))
+        return value
 
     def cached(
         self, key: str, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), ignore: Sequence[str] = (),
@@ -188,9 +224,9 @@ class AsyncCache:
 
         return decorate
 
-    def stats(self) -> dict[str, int]:
+    def stats(self) -> dict[str, float]:
         """Returns this object's counters, which the caching guide describes."""
-        return dict(self._engine.store.counts)
+        return self._engine.stats()
 
     async def invalidate(self, *keys: Key) -> None:
         """Deletes keys, and keeps their running loads from being stored. After a `CacheError`, the cache repeats that by itself."""

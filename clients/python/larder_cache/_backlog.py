@@ -10,21 +10,17 @@ import math
 import threading
 import time
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, Protocol
 from weakref import WeakKeyDictionary, WeakSet
 
 from ._frameworks import after_uvicorn, before_child_exit
 from ._globs import matching
 from ._options import TagsUnsupported
-from ._runtime import Deadline, Threads, log, now
+from ._runtime import Command, Deadline, Tasks, Threads, log, now
 from ._writes import Since, Writes
-
-if TYPE_CHECKING:
-    from ._engine import Engine
-    from ._store import Store
 
 RETRY = 0.25
 # For this long, `close` and the end of the process or of its event loop wait for the backlog.
@@ -63,6 +59,39 @@ class Author:
     name: str
 
 
+class Sender(Protocol):
+    """A cache's store, as far as repetitions need it."""
+
+    runtime: Threads | Tasks
+    exceptions: Any
+    errors: tuple[type[Exception], ...]
+
+    def count(self, counter: str) -> None: ...
+    def warn_once(self, message: str, *arguments: object) -> None: ...
+    async def send(self, commands: Sequence[Command]) -> list[Any]: ...
+    async def delete_tagged(self, scope: str, names: Sequence[str]) -> None: ...
+    async def delete_matching(self, pattern: str, socket_timeout: float, spared: Collection[str], keeps_shared: bool) -> int: ...
+
+
+class Member(Protocol):
+    """An open cache."""
+
+    author: Author
+    prefix: str
+    scope: str
+    everything: Sequence[str]
+
+    @property
+    def store(self) -> Sender: ...
+
+
+class Hidden(NamedTuple):
+    """What a thread has invalidated within a transaction."""
+
+    is_open: Callable[[], bool]
+    groups: dict[Group, dict[str, Since]]
+
+
 class Item(NamedTuple):
     """It is replaced if it fails again. It then outlasts a repetition that is running, because that request may be too early."""
 
@@ -72,7 +101,7 @@ class Item(NamedTuple):
 
 class Backlog:
     def __init__(self) -> None:
-        self.engines: WeakSet[Engine] = WeakSet()
+        self.engines: WeakSet[Member] = WeakSet()
         self.groups: dict[Group, OrderedDict[str, Item]] = {}
         self.size = 0
         # Local copies from before this time may be among the outdated entries.
@@ -82,6 +111,8 @@ class Backlog:
         self.is_stopped = False
         # The last repetition has failed for lack of a right, which waiting does not fix.
         self.is_refused = False
+        # The client's last request has got no answer.
+        self.is_cut_off = False
         self.writes = Writes()
         self.reset()
 
@@ -89,15 +120,44 @@ class Backlog:
         """A forked child keeps the items, because it must not serve those entries either."""
         self.lock = threading.Lock()
         self.attendant: object = None
+        self.hidden: dict[int, Hidden] = {}
         self.writes.reset()
 
-    def join(self, engine: "Engine") -> None:
+    def length(self) -> int:
+        return sum(map(len, list(self.groups.values())))
+
+    def hide(self, group: Group, items: Sequence[str], is_open: Callable[[], bool]) -> None:
+        """Until a transaction commits, other callers cache the old rows again, which its own thread must not read."""
+        hidden = self.hidden[threading.get_ident()] = self.hidden_here() or Hidden(is_open, {})
+        hidden.groups.setdefault(group, {}).update(dict.fromkeys(items, self.writes.since(is_in_transaction=True)))
+
+    def hidden_here(self) -> Hidden | None:
+        """Forgets what this thread has hidden if its transaction has ended."""
+        hidden = self.hidden.get(threading.get_ident())
+        if hidden and not hidden.is_open():
+            del self.hidden[threading.get_ident()]
+            return None
+        return hidden
+
+    def hides(self, name: str, scope: str | None) -> bool:
+        """A tag covers its whole scope."""
+        hidden = self.hidden_here()
+        for (kind, owner), items in hidden.groups.items() if hidden else ():
+            if kind == "keys":
+                times = [items[name]] if name in items else []
+            else:
+                times = [since for item, since in items.items() if (owner == scope if kind == "tags" else matching(item, [name]))]
+            if any(not self.writes.spares(name, since) for since in times):
+                return True
+        return False
+
+    def join(self, engine: Member) -> None:
         with self.lock:
             self.engines.add(engine)
             self.is_stopped = False
         after_uvicorn(finish_at_shutdown)
 
-    def leave(self, engine: "Engine") -> None:
+    def leave(self, engine: Member) -> None:
         """The application closes its client after its last cache, and a repetition would open it again."""
         with self.lock:
             self.engines.discard(engine)
@@ -107,7 +167,7 @@ class Backlog:
         with self.lock:
             return [(group, item) for group, items in self.groups.items() for item in items.values()]
 
-    def has_items_of(self, engine: "Engine") -> bool:
+    def has_items_of(self, engine: Member) -> bool:
         return any(engine.author in item.authors for _, item in self.items())
 
     def report_loss(self) -> None:
@@ -133,7 +193,9 @@ class Backlog:
             owner == scope if kind == "tags" else kind == "patterns" and name.startswith(owner) for kind, owner in list(self.groups)
         )
 
-    def add(self, engine: "Engine", group: Group, items: Iterable[str], since: Since) -> None:
+    def add(self, engine: Member, group: Group, items: Iterable[str], since: Since) -> bool:
+        """Returns whether there was room for each item."""
+        engine.store.count("failed_invalidations")
         after_uvicorn(finish_at_shutdown)
         before_child_exit(finish_at_exit)
         with self.lock:
@@ -146,6 +208,7 @@ class Backlog:
         if not fits:
             engine.store.warn_once(OVERFLOW if engine.everything else DROPPED)
         self.attend(engine.store)
+        return fits
 
     def insert(self, author: Author, group: Group, item: str, since: Since, is_forced: bool = False) -> bool:
         items = self.groups.get(group, OrderedDict())
@@ -159,7 +222,7 @@ class Backlog:
         self.groups[group] = items
         return True
 
-    def attend(self, store: "Store") -> None:
+    def attend(self, store: Sender) -> None:
         """Starts the repetitions unless they are running. A fork or the end of an event loop may have ended them."""
         with self.lock:
             if self.attendant or self.is_stopped or not self.groups:
@@ -167,7 +230,7 @@ class Backlog:
             attendant = self.attendant = object()
         store.runtime.spawn(self.drain(store, attendant))
 
-    async def drain(self, store: "Store", attendant: object) -> None:
+    async def drain(self, store: Sender, attendant: object) -> None:
         try:
             while True:
                 await store.runtime.sleep(RETRY)
@@ -191,7 +254,7 @@ class Backlog:
             if self.attendant is attendant:
                 self.attendant = None
 
-    async def last_try(self, store: "Store", is_pending: Callable[[], bool]) -> None:
+    async def last_try(self, store: Sender, is_pending: Callable[[], bool]) -> None:
         deadline = now() + LAST_TRY
         while is_pending():
             await self.repeat(store)
@@ -199,7 +262,7 @@ class Backlog:
                 return
             await store.runtime.sleep(RETRY)
 
-    async def repeat(self, store: "Store") -> None:
+    async def repeat(self, store: Sender) -> None:
         """Sends each group until one of its pages fails altogether."""
         for group in list(self.groups):
             while page := self.page(group):
@@ -225,7 +288,7 @@ class Backlog:
             if not items:
                 self.groups.pop(group, None)
 
-    async def send(self, store: "Store", group: Group, items: dict[str, Since]) -> list[str]:
+    async def send(self, store: Sender, group: Group, items: dict[str, Since]) -> list[str]:
         """Repeats invalidations, and returns those that need no further repetition."""
         if group == KEYS:
             spared = [name for name, since in items.items() if self.writes.spares(name, since)]
@@ -270,7 +333,7 @@ def finish_at_exit(**_: object) -> None:
     """Waits for the threads that repeat. A request on this thread could outlast the time that an exit may take."""
     deadline, pending = now() + LAST_TRY, [it for it in list(backlogs.values()) if it.groups and not it.is_stopped]
     for backlog in pending:
-        stores = [it.store for it in backlog.engines if isinstance(it.runtime, Threads)]
+        stores = [it.store for it in backlog.engines if isinstance(it.store.runtime, Threads)]
         # A forked child may have no such thread yet, and some versions of Python refuse to start one now.
         with suppress(RuntimeError):
             if stores:

@@ -14,7 +14,7 @@ from ._backlog import CLEARS, KEYS, MATCHES, Group
 from ._codecs import Codec
 from ._commits import on_commit
 from ._django_values import PlainValues, Rendered, is_value, own_patterns
-from ._engine import Engine
+from ._engine import KNOWN_OUTAGE, Engine
 from ._globs import escaped
 from ._loading import Call
 from ._options import CacheError, TagsUnsupported, settings_for
@@ -22,7 +22,7 @@ from ._renders import Renders
 from ._runtime import Threads, finish, log
 from ._store import Store
 
-OPTIONS = {"max_wait", "timeout", "request_timeout", "lease", "max_load_time", "max_fallback_loads", "refresh_pause", "on_event", "take_leases"}
+OPTIONS = {"max_wait", "timeout", "request_timeout", "lease", "max_load_time", "max_loads", "max_fallback_loads", "refresh_pause", "on_event", "take_leases"}
 # Before release 8, redis-py waits for ever by default.
 TIMEOUTS = {"socket_timeout": 5, "socket_connect_timeout": 5}
 # The lease of a page is not extended, because a response may be dropped without being rendered.
@@ -84,7 +84,8 @@ class Leases(BaseCache):
         pages.counts = values.counts
         rendered = [self._pattern(it, None) for it in ("views.decorators.cache.cache_page.*", "template.cache.*")]
         # No pattern tells cached values from sessions, so those are never emptied.
-        return Engines(Engine(values, "", []), Renders(Engine(pages, "", rendered)))
+        engine = Engine(values, "", [])
+        return Engines(engine, Renders(Engine(pages, "", rendered, limited_with=engine)))
 
     @property
     def renders(self) -> Renders:
@@ -102,7 +103,7 @@ class Leases(BaseCache):
             return default() if callable(default) else default
 
         value = finish(self._engines.values.get(name, Call(load, ttl or math.inf, 0, (), store.settings.timeout)))
-        if has_loaded and not store.failures and not store.is_outdated(name):
+        if has_loaded and not store.failures and not store.is_outdated(name) and not store.hides(name):
             # The key now holds a value, even if it was once taken with `add`.
             store.backlog.writes.release_locks([name])
             # Django's callers expect that a value which was set during the load wins.
@@ -149,6 +150,10 @@ class Leases(BaseCache):
         repeated, since, result = [it for it in items if group != KEYS or it not in locks], writes.since(), None
         engine.repeat_after_transactions(group, repeated)
         try:
+            if repeated and not locks and engine.store.is_known_down():
+                if self._ignores_errors():
+                    return None
+                raise engine.store.exceptions.ConnectionError(KNOWN_OUTAGE)
             result = delete()
             return result
         finally:
@@ -212,7 +217,8 @@ class Leases(BaseCache):
 
     def _is_outdated(self, key: Any, version: int | None) -> bool:
         engines = shared.get(self._identity)
-        return bool(engines and engines.values.store.backlog.groups and engines.values.store.bypasses(self._name(key, version)))
+        backlog = engines.values.store.backlog if engines else None
+        return bool(backlog and (backlog.groups or backlog.hidden) and engines and engines.values.store.bypasses(self._name(key, version)))
 
     def get(self, key: Any, default: Any = None, version: int | None = None, *args: Any, **options: Any) -> Any:
         return default if self._is_outdated(key, version) else super().get(key, default, version, *args, **options)
@@ -223,9 +229,9 @@ class Leases(BaseCache):
     def has_key(self, key: Any, version: int | None = None, *args: Any, **options: Any) -> Any:
         return not self._is_outdated(key, version) and super().has_key(key, version, *args, **options)
 
-    def stats(self) -> dict[str, int]:
+    def stats(self) -> dict[str, float]:
         """Returns this process's counters, which the caching guide describes."""
-        return dict(self._engines.values.store.counts)
+        return self._engines.values.stats()
 
     def invalidate_tags(self, *tags: str) -> None:
         """Invalidates the pages and fragments with any of the tags. After a `CacheError`, the back end repeats that by itself."""

@@ -36,6 +36,9 @@ class PlainValues(Store):
         """The tags and patterns in the backlog are those of pages."""
         return self.backlog.has_key(name)
 
+    def hides(self, name: str) -> bool:
+        return bool(self.backlog.hidden) and self.backlog.hides(name, None)
+
     async def read_server(self, names: Sequence[str], has_tags: bool, shares: bool) -> list[Entry]:
         [name] = names
         if self.is_paused():

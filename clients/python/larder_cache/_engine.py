@@ -8,34 +8,33 @@ import functools
 import itertools
 import math
 import os
-import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
-from uuid import UUID
 from weakref import WeakSet
 
 from ._backlog import KEYS, Author, Group, backlogs
-from ._connections import is_in_memory
-from ._crowd import Crowd
-from ._frameworks import open_transactions
+from ._changes import changes
+from ._core import Core, Key
+from ._frameworks import django_transaction, is_in_transaction, open_transactions
 from ._globs import escaped
 from ._lifetime import Lifetime
 from ._loading import TOO_LATE, Call, checked_tags
 from ._local import Local, tag_changes
 from ._miss import Miss
 from ._options import CacheError, CacheTimeout
-from ._parts import Parts, bequeath, builders
+from ._parts import builders
 from ._refreshes import Refreshes
-from ._runtime import Threads, Work, finish, log, now
-from ._store import Entry, Outcome, Store, refuse_shared, scoped_tags
+from ._replicas import Replicas
+from ._runtime import Command, Threads, Work, finish, log, now
+from ._store import Entry, Outcome, Store, refuse_shared
 from ._writes import Since
 
 REFRESH_CHECKS_MAX = 1000
-UNWARMED = "the cache cannot be warmed: it is unavailable or full, or a failed invalidation is still being repeated"
+UNWARMED = "the loaded values cannot be stored: the cache is unavailable or full, or a failed invalidation is still being repeated"
 DEFERRED = "An invalidation at the end of a transaction failed, and is repeated in the background"
-Key = str | int | UUID
+KNOWN_OUTAGE = "the server has not answered the last requests"
 
 
 @dataclass(slots=True)
@@ -46,107 +45,87 @@ class Flight:
     entry: Entry | None = None
 
 
-class Engine:
-    def __init__(self, store: Store, prefix: str, everything: Sequence[str]) -> None:
+class Engine(Core):
+    def __init__(self, store: Store, prefix: str, everything: Sequence[str], replicas: Store | None = None, limited_with: Core | None = None) -> None:
         """The patterns `everything` empty the cache if the backlog of failed invalidations overflows."""
-        self.store, self.runtime, self.settings = store, store.runtime, store.settings
-        self.prefix, self.scope, self.everything = prefix, store.settings.tag_scope or "", everything
+        super().__init__(store, prefix, limited_with)
+        self.everything = everything
         self.author = Author(f"the cache {prefix[:-1]!r}" if prefix else "Django's cache")
-        self.is_closed = False
-        self.reset()
+        self.replicas = Replicas(replicas, store, self.scope) if replicas else None
         store.backlog.join(self)
         engines.add(self)
 
     def reset(self) -> None:
-        self.lock = threading.Lock()
+        super().reset()
         self.flights: dict[str, Flight] = {}
-        self.crowds: dict[str, Crowd] = {}
         self.refresh_checks: dict[str, float] = {}
         # Each event is set when its invalidation has succeeded or reached the backlog.
         self.invalidations: set[Any] = set()
-        self.store.orphans.reset()
-        self.fallback_loads = self.runtime.semaphore(self.settings.max_fallback_loads)
         self.refreshes = Refreshes(self)
-        self.local = Local(self.store, self.prefix) if self.settings.local_ttl and not is_in_memory(self.runtime.client) else None
 
-    def check_open(self) -> None:
-        if self.is_closed:
-            raise CacheError("the cache is closed")
-
-    def name(self, key: Key) -> str:
-        if not isinstance(key, (str, int, UUID)):
-            raise TypeError(f"a key must be a string, an integer or a UUID, not {type(key).__name__}")
-        return f"{self.prefix}{key}"
-
-    def scoped(self, tags: Iterable[str]) -> list[str]:
-        return scoped_tags(self.scope, tags)
-
-    def crowd(self, name: str) -> Crowd:
-        return self.crowds.get(name) or self.crowds.setdefault(name, Crowd())
-
-    def dismiss(self, name: str, crowd: Crowd) -> None:
-        if not crowd.waiters and not crowd.loads and self.crowds.get(name) is crowd:
-            del self.crowds[name]
-
-    def handed(self, entry: Entry, call: Call | None) -> Entry:
-        """Every value passes here on its way to a caller, which may be building another."""
-        if builders():
-            bequeath([*(entry.tags or ()), *self.scoped(call.tags if call else ())])
-        return entry
-
-    def hand_tags(self, own: Iterable[str], inherited: Iterable[str] = ()) -> None:
-        """A caller that catches the error of a load may cache what it builds instead, which depends on the same tags."""
-        if builders():
-            bequeath(inherited)
-            # An invalid tag may be the cause of that error.
-            with suppress(TypeError, ValueError):
-                bequeath(self.scoped(own))
-
-    @contextmanager
-    def uncached(self, tags: Sequence[str]) -> Iterator[None]:
-        """Surrounds a call that bypasses the cache. It may still add tags, and an outer value inherits them."""
-        parts = Parts(tags)
-        try:
-            with parts.collecting():
-                yield
-        finally:
-            self.hand_tags(parts.own)
+    def stats(self) -> dict[str, float]:
+        return {**self.store.counts, "queued_invalidations": self.store.backlog.length()}
 
     async def kept(self, local: Local, name: str, ttl: float) -> Entry | None:
         # A notice may still be on its way, and a loader would store what it builds from the old copy for a whole TTL.
         if builders():
             return None
         await local.prepare()
-        return local.get(name, ttl)
+        entry = local.get(name, ttl)
+        if entry and self.outage:
+            self.outage.keep(name, entry, local.confirmed_at())
+        return entry
+
+    def served(self, name: str, entry: Entry, tags: Sequence[str]) -> Any:
+        """Returns the value of a hit that this caller has read from a server."""
+        if self.local:
+            self.local.put(name, entry)
+        if self.outage:
+            self.outage.keep(name, entry)
+        self.store.count_hit(entry)
+        return self.handed(entry, tags).value
+
+    def served_copy(self, copy: Entry) -> Any:
+        self.store.count_hit(copy)
+        self.store.count("outage_hits")
+        return self.store.decode(copy.data)
+
+    async def from_replicas(self, names: Sequence[str]) -> dict[str, Any]:
+        found = await self.replicas.read(names) if self.replicas and not self.store.is_out else {}
+        return {name: self.served(name, entry, ()) for name, entry in found.items()}
 
     async def peek(self, key: Key, default: Any) -> Any:
         self.check_open()
         name = self.name(key)
-        if self.local and (kept := await self.kept(self.local, name, math.inf)):
-            self.store.count("hits")
-            return self.store.decode(kept.data)
-        entry = await self.store.peek(name)
-        # No refresh would follow, so a stale value counts as missing.
-        if entry.state != "hit" or entry.is_stale:
-            self.store.count("misses")
-            return default
-        if self.local:
-            self.local.put(name, entry)
-        self.store.count("hits")
-        return self.handed(entry, None).value
-
-    async def put(self, key: Key, value: Any, lifetime: Lifetime, tags: Sequence[str]) -> None:
-        self.check_open()
-        name = self.name(key)
-        await self.invalidating(self.store.put(name, value, lifetime, self.scoped(checked_tags(tags))), KEYS, [name])
+        if not self.store.hides(name):
+            if self.local and (kept := await self.kept(self.local, name, math.inf)):
+                self.store.count("hits")
+                return self.store.decode(kept.data)
+            if self.replicas and (found := await self.from_replicas([name])):
+                return found[name]
+            entry = await self.store.peek(name)
+            # No refresh would follow, so a stale value counts as missing.
+            if entry.state == "hit" and not entry.is_stale:
+                return self.served(name, entry, ())
+            if self.outage and (copy := self.outage.instead_of(name, entry, 0)):
+                return self.served_copy(copy)
+        self.store.count("misses")
+        return default
 
     async def get(self, key: Key, call: Call) -> Any:
         self.check_open()
         name = self.name(key)
+        if self.store.hides(name):
+            return (await self.load_aside(call, {name: key}))[name]
         if self.local and (kept := await self.kept(self.local, name, call.lifetime.ttl)):
             self.store.count("hits")
             return self.store.decode(kept.data)
+        if self.replicas and (found := await self.from_replicas([name])):
+            return found[name]
         while True:
+            # A request from before the outage may still be waiting for its timeout.
+            if self.store.is_out:
+                return (await self.miss(call, {name: key}, {name: Entry("down")}))[name]
             with self.lock:
                 flight = self.flights.get(name)
                 if flight is None:
@@ -159,10 +138,10 @@ class Engine:
                 raise CacheTimeout(TOO_LATE)
             if flight.entry and flight.entry.state != "hit":
                 entry = Entry("busy") if flight.entry.token else flight.entry
-                return (await Miss(self, call, {name: key}).values({name: entry}))[name]
+                return (await self.miss(call, {name: key}, {name: entry}))[name]
             if flight.entry and call.accepts(flight.entry):
-                self.store.count("hits")
-                return self.store.decode(self.handed(flight.entry, call).data)
+                self.store.count_hit(flight.entry)
+                return self.store.decode(self.handed(flight.entry, call.tags).data)
 
         try:
             entry = flight.entry = (await self.store.read((name,), bool(call.tags), False, call.lifetime.stale > 0))[0]
@@ -175,11 +154,8 @@ class Engine:
         if entry.token:
             entry = (await self.refreshes.take_over({name: entry}, {name: key}, call))[name]
         if entry.state != "hit" or entry.token:
-            return (await Miss(self, call, {name: key}).values({name: entry}))[name]
-        if self.local:
-            self.local.put(name, entry)
-        self.store.count("hits")
-        return self.handed(entry, call).value
+            return (await self.miss(call, {name: key}, {name: entry}))[name]
+        return self.served(name, entry, call.tags)
 
     async def get_many(self, keys: Iterable[Any], call: Call) -> dict[Any, Any]:
         if isinstance(keys, str):
@@ -189,8 +165,14 @@ class Engine:
         names = {key: self.name(key) for key in keys}
         by_name = {name: key for key, name in names.items()}
         values, unserved = {}, {}
-        if self.local and not call.is_warming:
-            values = {name: self.store.decode(kept.data) for name in by_name if (kept := await self.kept(self.local, name, call.lifetime.ttl))}
+        if not call.is_warming:
+            if hidden := {name: key for name, key in by_name.items() if self.store.hides(name)}:
+                values = await self.load_aside(call, hidden)
+            for name in by_name:
+                if self.local and name not in hidden and (kept := await self.kept(self.local, name, call.lifetime.ttl)):
+                    self.store.count("hits")
+                    values[name] = self.store.decode(kept.data)
+            values |= await self.from_replicas([name for name in by_name if name not in values])
         missing = [name for name in by_name if name not in values]
         entries = dict(zip(missing, await self.store.read(missing, bool(call.tags), False, call.lifetime.stale > 0))) if missing else {}
         if call.is_warming and any(entry.state == "down" for entry in entries.values()):
@@ -199,15 +181,56 @@ class Engine:
         for name, entry in (await self.refreshes.take_over(await self.check_refreshes(entries, call), by_name, call)).items():
             if entry.state != "hit" or entry.token:
                 unserved[name] = entry
-                continue
-            values[name] = self.handed(entry, call).value
-            if self.local:
-                self.local.put(name, entry)
-        for _ in values:
-            self.store.count("hits")
+            else:
+                values[name] = self.served(name, entry, call.tags)
         if unserved:
-            values |= await Miss(self, call, by_name).values(unserved)
+            values |= await self.miss(call, by_name, unserved)
         return {key: values[name] for key, name in names.items()}
+
+    async def miss(self, call: Call, keys: dict[str, Any], entries: dict[str, Entry]) -> dict[str, Any]:
+        """Finds the values that the server has not supplied."""
+        if not self.outage or call.is_warming:
+            return await Miss(self, self.refreshes, call, keys).values(entries)
+        copies = {name: copy for name, entry in entries.items() if (copy := self.outage.instead_of(name, entry, call.lifetime.stale))}
+        due = {name: entries[name] for name, copy in copies.items() if copy.is_stale and name not in self.crowds and not self.store.is_resting(name)}
+        if due and self.settings.background_refresh:
+            self.refreshes.start(due, keys, call)
+            due = {}
+        wanted, values = {name: entry for name, entry in entries.items() if name not in copies} | due, {}
+        try:
+            values = await Miss(self, self.refreshes, call, keys).values(wanted) if wanted else {}
+        except Exception as error:
+            if len(wanted) > len(due):
+                raise
+            self.store.warn("A refresh failed, so the cached value is served", error)
+        return {name: self.served_copy(copy) for name, copy in copies.items() if name not in values} | values
+
+    async def load_aside(self, call: Call, keys: dict[str, Any]) -> dict[str, Any]:
+        """Loads within a transaction that has invalidated the keys. It sees other rows than other callers, so nothing is shared."""
+        for _ in keys:
+            self.store.count("misses")
+        self.store.count("loads")
+        with self.uncached(call.tags):
+            values, _ = await self.fetch(call.loader, keys, call.is_batch, False)
+        return {name: self.store.decode(self.store.encode(value)) for name, value in values.items()}
+
+    async def refresh(self, key: Key, call: Call) -> Any:
+        self.check_open()
+        name, call.is_warming = self.name(key), True
+        if self.store.hides(name):
+            return (await self.load_aside(call, {name: key}))[name]
+        await self.store.backlog.repeat(self.store)
+        self.store.end_pauses([name])
+        if not (entry := await self.store.force(name, bool(call.tags))):
+            await self.invalidate([key])
+            [entry] = await self.store.read([name], bool(call.tags))
+        if entry.state == "down":
+            raise CacheError(UNWARMED)
+        value = (await self.miss(call, {name: key}, {name: entry}))[name]
+        changes.note("key", [name])
+        if "failed" in call.outcomes.values():
+            raise CacheError(UNWARMED)
+        return value
 
     async def warm(self, keys: Iterable[Any], new_call: Callable[[], Call], batch_size: int) -> int:
         """Each batch is a call with a deadline of its own. Only one runs at a time, which spares the source."""
@@ -261,6 +284,53 @@ class Engine:
             if self.flights.get(name) is flight:
                 del self.flights[name]
 
+    async def put(self, values: Mapping[Any, Any], lifetime: Lifetime, tags: Sequence[str]) -> None:
+        self.check_open()
+        by_name = {self.name(key): value for key, value in values.items()}
+        if by_name:
+            await self.invalidating(self.store.put(by_name, lifetime, self.scoped(checked_tags(tags))), KEYS, list(by_name))
+
+    async def write_through(
+        self, key: Key, write: Callable[[Any], Any], lifetime: Lifetime, tags: Sequence[str], version: Callable[[Any], int] | None,
+    ) -> Any:
+        name, scoped = self.name(key), self.scoped(checked_tags(tags))
+        token = await self.reserve(name)
+        try:
+            value = await self.runtime.call(write, key)
+            condition = version_option(version(value)) if version and value is not None else ()
+        except BaseException as error:
+            self.repeat_after_transactions(KEYS, [name])
+            await self.withdraw(name, error)
+            raise
+        # The rows of an open transaction may never be committed.
+        if isinstance(self.runtime, Threads) and is_in_transaction():
+            self.repeat_after_transactions(KEYS, [name])
+            token = None
+        await self.fill(name, token, value, lifetime, scoped, condition)
+        return value
+
+    async def reserve(self, name: str) -> bytes | None:
+        """Begins a write to the source. Without a token, the write can only invalidate the key."""
+        self.check_open()
+        token = None if self.store.is_known_down() else await self.store.reserve(name)
+        self.forget(KEYS, [name])
+        return token
+
+    async def withdraw(self, name: str, error: BaseException) -> None:
+        """Ends a write that has failed, and may still have changed the source."""
+        if isinstance(error, Exception):
+            with suppress(CacheError):
+                await self.invalidating(self.store.delete([name]), KEYS, [name])
+        elif not isinstance(error, GeneratorExit):
+            self.store.backlog.add(self, KEYS, [name], self.store.backlog.writes.since())
+            self.forget(KEYS, [name])
+
+    async def fill(self, name: str, token: bytes | None, value: Any, lifetime: Lifetime, tags: Sequence[str], condition: Command = ()) -> None:
+        """Ends a write that has succeeded. None is not cached, because a function that returns nothing has not deleted its row."""
+        is_stored = token and value is not None
+        work = self.store.put({name: value}, lifetime, tags, ("TOKEN", token or b"", *condition)) if is_stored else self.store.delete([name])
+        await self.invalidating(work, KEYS, [name])
+
     async def invalidate(self, keys: Sequence[Key]) -> None:
         self.check_open()
         names = [self.name(key) for key in keys]
@@ -288,6 +358,10 @@ class Engine:
             await self.refreshes.finish(now() + min(self.settings.max_wait, self.settings.timeout))
             if self.local:
                 await self.local.close()
+            if self.outage:
+                self.outage.is_closed = True
+            if self.replicas:
+                self.replicas.store.runtime.disconnect()
             deadline = now() + self.settings.timeout
             for ended in self.invalidations.copy():
                 await self.runtime.wait(ended, deadline)
@@ -306,12 +380,15 @@ class Engine:
         if items and isinstance(self.runtime, Threads):
             for after in open_transactions():
                 after(functools.partial(self.repeat, group, items, self.store.backlog.writes.since(is_in_transaction=True)))
+            if is_open := django_transaction():
+                self.store.backlog.hide(group, items, is_open)
 
     def repeat(self, group: Group, items: Sequence[str], since: Since) -> None:
         """Never raises, because the transaction has ended."""
         backlog, since.visible_at = self.store.backlog, now()
+        backlog.hidden_here()
         # Each further try would hold the request for as long as the first.
-        is_down = self.store.failures and now() < self.store.paused_until
+        is_down = self.store.is_out or self.store.failures and now() < self.store.paused_until
         done = set() if is_down else set(finish(backlog.send(self.store, group, dict.fromkeys(items, since))))
         if failed := [it for it in items if it not in done]:
             backlog.add(self, group, failed, since)
@@ -328,6 +405,10 @@ class Engine:
                 self.crowds.pop(name, None)
         if group.kind == "tags":
             tag_changes.note(self.scoped(items))
+            changes.note("tag", self.scoped(items))
+            changes.note("scope", [self.scope])
+        else:
+            changes.note(*(("key", items) if group == KEYS else ("prefix", [self.prefix])))
         if self.local:
             self.local.forget(names)
 
@@ -335,10 +416,16 @@ class Engine:
         ended, since = self.runtime.event(), self.store.backlog.writes.since()
         self.invalidations.add(ended)
         try:
+            if items and self.store.is_known_down():
+                work.close()
+                raise self.store.exceptions.ConnectionError(KNOWN_OUTAGE)
             await work
         except self.store.errors as error:
             refuse_shared(error)
-            self.store.backlog.add(self, group, items, since)
+            if self.store.backlog.add(self, group, items, since) and self.outage and not self.store.is_forbidden(error):
+                self.store.warn("An invalidation failed, and is repeated in the background", error)
+                self.outage.begin(items[0] if group == KEYS else self.prefix)
+                return
             raise CacheError(f"the invalidation failed, and is repeated in the background: {type(error).__name__}: {error}") from error
         except BaseException as error:
             # The caller was cancelled or interrupted. Other errors are those of a value or an argument, which repeating cannot fix.
@@ -349,6 +436,13 @@ class Engine:
             self.invalidations.discard(ended)
             ended.set()
             self.forget(group, items)
+
+
+def version_option(version: object) -> Command:
+    """The server has no version 0, and a write without a version is always safe."""
+    if not isinstance(version, int) or not 0 <= version < 2**63:
+        raise TypeError(f"the function 'version' must return an integer from 0 to 2**63 - 1, not {version!r}")
+    return ("VERSION", version) if version else ()
 
 
 engines: WeakSet[Engine] = WeakSet()

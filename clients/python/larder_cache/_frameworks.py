@@ -35,6 +35,23 @@ def open_transactions() -> Sequence[Callable[[Callable[[], None]], None]]:
     return found
 
 
+def django_transaction() -> Callable[[], bool] | None:
+    """Returns a function that tells whether this thread's transaction is still open. The one around a `TestCase` does not count."""
+    connections = django_connections()
+    opened = [it for it in connections.all(initialized_only=True) if it.connection] if connections else []
+
+    def is_open() -> bool:
+        return any(not getattr(block, "_from_testcase", False) for it in opened for block in it.atomic_blocks)
+
+    return is_open if is_open() else None
+
+
+def is_in_transaction() -> bool:
+    connections, extension = django_connections(), (app := flask_app()) and app.extensions.get("sqlalchemy")
+    is_manual = connections and any(it.connection and not it.autocommit and not it.in_atomic_block for it in connections.all(initialized_only=True))
+    return bool(is_manual or django_transaction() or extension and extension.session().in_transaction())
+
+
 def refresh_context() -> Context:
     """The loader keeps the caller's other context variables, such as its tenant or trace."""
     context = Context()

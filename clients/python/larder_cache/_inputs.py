@@ -124,7 +124,7 @@ class Inputs:
         return "session" not in self.used() or getattr(self.request, "_cached_user", None) != self.request.user
 
     def value(self, name: str) -> Any:
-        """The inputs that are no headers are never None, which an earlier release would take for an absent header and so for a match."""
+        """The inputs that are no headers are never None, which stands for an absent header in stored pages."""
         if name == USER:
             return self.user
         if name.startswith("cookie:"):

@@ -5,14 +5,12 @@ A listener has one connection to each primary, and one that watches for a failov
 
 import inspect
 import math
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import Any, Protocol
 
 from ._connections import ask, is_cluster, new_connection, settled
 from ._runtime import Work, now
 from ._store import Store
-
-if TYPE_CHECKING:
-    from ._local import Local
 
 CHANNEL = "__redis__:invalidate"
 HEARTBEAT = 0.5
@@ -21,8 +19,18 @@ SILENCE = 3
 IDLE = 60
 
 
+class Copies(Protocol):
+    """The local cache, as far as its listener knows it."""
+
+    ttl: float
+    read_at: float
+
+    def forget(self, names: Sequence[str] | None) -> None: ...
+    def stop(self, listener: "Listener") -> None: ...
+
+
 class Listener:
-    def __init__(self, local: "Local", store: Store, prefix: str) -> None:
+    def __init__(self, local: Copies, store: Store, prefix: str) -> None:
         self.local, self.store, self.runtime, self.prefix = local, store, store.runtime, prefix
         self.ended = self.runtime.event()
         self.connections: list[Any] = []

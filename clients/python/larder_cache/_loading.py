@@ -1,11 +1,13 @@
 """Runs a loader, stores its values, and gives its result to the waiters."""
 
+import math
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from contextvars import ContextVar
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from ._core import Core
 from ._crowd import Crowd, Running
 from ._frameworks import as_request
 from ._lifetime import Lifetime, Seconds, Ttl
@@ -13,9 +15,6 @@ from ._options import CacheTimeout
 from ._parts import Parts, builders
 from ._runtime import Tasks, now
 from ._store import Entry, Outcome
-
-if TYPE_CHECKING:
-    from ._engine import Engine
 
 TOO_LATE = "no value arrived in time: check the loader, or raise the option 'timeout'"
 current: ContextVar["Load | None"] = ContextVar("larder_cache.load", default=None)
@@ -52,12 +51,13 @@ class Load:
     """One call of a loader. It is created under the engine's lock, so that no other waiter starts the same load."""
 
     def __init__(
-        self, engine: "Engine", call: Call, keys: dict[str, Any], entries: dict[str, Entry], crowds: dict[str, Crowd], has_permit: bool,
+        self, engine: Core, call: Call, keys: dict[str, Any], entries: dict[str, Entry], crowds: dict[str, Crowd], has_permit: bool,
     ) -> None:
         self.engine, self.store, self.call, self.keys, self.entries = engine, engine.store, call, keys, entries
         self.outer, self.parts, self.done = outer_loads(), Parts(call.tags), engine.runtime.event()
         self.waited = now() - call.began
         self.permits, self.has_permit = engine.fallback_loads, has_permit
+        self.slots, self.has_slot = (engine.limited_with or engine).load_slots, False
         self.shares_error = not call.is_batch and not has_permit
         self.is_background = False
         self.cancel_in: Callable[[float], Any] | None = None
@@ -77,6 +77,9 @@ class Load:
             if self.call.is_warming or not await self.has_cached_values():
                 raise
             self.store.warn("A refresh failed, so the cached value is served", error)
+            for entry in self.entries.values():
+                if entry.is_stale:
+                    self.store.count("stale_hits")
             return self.entries
         finally:
             # A load that outlives its caller may fail only because that caller's connections are closed.
@@ -118,7 +121,7 @@ class Load:
             self.cancellation = self.cancel_in(self.store.settings.max_load_time)
         try:
             await self.prepare()
-            loaded = await self.load_and_store()
+            loaded = self.arrived_meanwhile() or await self.load_and_store()
             return loaded
         except BaseException as error:
             self.keep()
@@ -128,7 +131,7 @@ class Load:
                 with self.engine.lock:
                     for crowd, running in self.places.values():
                         crowd.error, crowd.error_parts, crowd.error_valid_at = error, self.parts, min(running.began, now())
-            self.store.rest(name for name, entry in self.entries.items() if entry.state == "hit")
+            self.store.rest(name for name, entry in self.entries.items() if entry.state == "hit" or self.store.is_out)
             self.store.count("load_errors")
             await self.store.release(self.entries)
             raise
@@ -137,6 +140,8 @@ class Load:
             self.publish(loaded)
             if self.has_permit:
                 self.permits.release()
+            if self.slots and self.has_slot:
+                self.slots.release()
             current.reset(context)
 
     async def prepare(self) -> None:
@@ -144,37 +149,53 @@ class Load:
         if any(entry.token for entry in entries):
             runtime.spawn(self.store.renew(self.entries, self.done))
         # A nested load takes no permit, because the outer loads might hold them all.
-        if any(entry.state == "down" and not entry.is_full for entry in entries) and not any(load.has_permit for load in (self, *self.outer)):
+        is_limited = not any(load.has_slot for load in self.outer)
+        if is_limited and self.is_down() and not any(load.has_permit for load in (self, *self.outer)):
             self.has_permit = await runtime.acquire(self.permits, self.call.deadline)
             if not self.has_permit:
                 self.shares_error = False
                 raise CacheTimeout("the cache is unavailable, and 'max_fallback_loads' loads are already running")
-        self.store.count("loads")
-        if any(entry.lease or entry.state in ("busy", "down") for entry in entries):
-            self.store.count("fallbacks")
+        if is_limited and self.slots:
+            # A caller that has a value to serve does not wait.
+            has_values = not (self.is_background or self.call.is_warming) and all(entry.state == "hit" for entry in entries)
+            self.has_slot = await runtime.try_acquire(self.slots) or not has_values and await runtime.acquire(self.slots, self.call.deadline)
+            if not self.has_slot:
+                self.shares_error = False
+                raise CacheTimeout("'max_loads' loads are already running")
+
+    def is_down(self) -> bool:
+        return any(entry.state == "down" and not entry.is_full for entry in self.entries.values())
+
+    def arrived_meanwhile(self) -> dict[str, Entry]:
+        """The loads of one key may have queued up behind `max_loads`, and only the first must run."""
+        results = {name: crowd.result for name, (crowd, _) in self.places.items()}
+        if not self.has_slot or any(entry.owns_lease() for entry in self.entries.values()) or not all(map(self.call.accepts, results.values())):
+            return {}
+        self.keep()
+        return {name: replace(entry, value=self.store.decode(entry.data)) for name, entry in results.items()}
 
     async def load_and_store(self) -> dict[str, Entry]:
         call, store, began, loaded = self.call, self.store, now(), {}
+        store.count("loads")
+        if any(entry.lease or entry.state in ("busy", "down") for entry in self.entries.values()):
+            store.count("fallbacks")
         for _, running in self.places.values():
             running.began = began
-        wanted = [self.keys[name] for name in self.entries]
-        runtime = self.engine.runtime
-        async with as_request(store.settings.around_refresh, isinstance(runtime, Tasks)) if self.is_background else nullcontext():
+        keys, is_cut_off = {name: self.keys[name] for name in self.entries}, self.is_down() and (store.is_out or store.failures > 0)
+        async with as_request(store.settings.around_refresh, isinstance(store.runtime, Tasks)) if self.is_background else nullcontext():
             with self.parts.collecting():
-                result = await runtime.call(call.loader, wanted if call.is_batch else wanted[0])
+                values, is_newest = await self.engine.fetch(call.loader, keys, call.is_batch, is_cut_off)
         self.keep()
         own_tags = self.engine.scoped(self.parts.own)
-        if call.is_batch:
-            if not hasattr(result, "items"):
-                raise TypeError(f"a loader of several keys must return a dict from keys to values, not {type(result).__name__}")
-            result = {self.engine.name(key): value for key, value in result.items()}
         times, all_tags = {}, [*own_tags, *self.parts.inherited]
         for name, entry in self.entries.items():
-            value = result.get(name) if call.is_batch else result
-            data = store.encode(value)
-            if chosen := call.lifetime.of(value):
+            data = store.encode(values[name])
+            if chosen := call.lifetime.of(values[name]):
                 times[name] = chosen
-            loaded[name] = replace(entry, state="hit", valid_at=began, data=data, value=store.decode(data), is_stale=False, tags=all_tags)
+            loaded[name] = replace(
+                entry, state="hit", valid_at=began, data=data, value=store.decode(data), is_stale=False, tags=all_tags,
+                fresh_until=now() + chosen.ttl if chosen else -math.inf,
+            )
         if not store.accepts_tags(tags := store.tags_to_store(own_tags, self.parts.inherited, self.entries.values())):
             times = {}
         await store.decline({name: entry for name, entry in self.entries.items() if name not in times})
@@ -182,7 +203,14 @@ class Load:
         storable = {name: it for name, it in loaded.items() if name in times and (it.token or self.entries[name].state == "miss")}
         for name in times:
             call.outcomes[name] = "failed" if self.entries[name].state == "down" else "refused"
-        call.outcomes |= await store.write(storable, times, tags)
+        if is_newest:
+            call.outcomes |= await store.write(storable, times, tags)
+        else:
+            call.outcomes |= dict.fromkeys(storable, "failed")
+            await store.release(storable)
+        if self.engine.outage:
+            for name, entry in loaded.items():
+                self.engine.outage.keep(name, entry)
         if self.engine.local:
             # The notice of this store may arrive after the caller's next read.
             self.engine.local.forget(list(loaded))

@@ -5,7 +5,7 @@ import threading
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 
-from ._listener import Listener
+from ._listener import SILENCE, Listener
 from ._runtime import now
 from ._store import Entry, Store
 
@@ -70,6 +70,11 @@ class Local:
 
     def is_current(self) -> bool:
         return self.listener is not None and now() < self.listener.heard_until
+
+    def confirmed_at(self) -> float:
+        """The time until which all notices have arrived."""
+        listener = self.listener
+        return listener.heard_until - SILENCE if listener else -math.inf
 
     def get(self, name: str, ttl: float) -> Entry | None:
         with self.lock:

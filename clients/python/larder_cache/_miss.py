@@ -1,26 +1,25 @@
 """Takes a call from its first replies to its values, by waiting, polling and loading."""
 
 import math
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from ._core import Core
 from ._crowd import Crowd, Waiter
 from ._loading import TOO_LATE, Call, Load, outer_loads
 from ._options import CacheTimeout
 from ._orphans import Orphan
+from ._refreshes import Refreshes
 from ._runtime import now
 from ._store import POLL, Entry
-
-if TYPE_CHECKING:
-    from ._engine import Engine
 
 SLOW = "A load took longer than 'max_wait' (%g s), so other callers load too. Raise that option if your loads are this slow."
 PERMIT_POLL = 0.1
 
 
 class Miss:
-    def __init__(self, engine: "Engine", call: Call, keys: dict[str, Any]) -> None:
+    def __init__(self, engine: Core, refreshes: Refreshes, call: Call, keys: dict[str, Any]) -> None:
         self.engine, self.store, self.runtime, self.call, self.keys = engine, engine.store, engine.runtime, call, keys
-        self.outer = outer_loads()
+        self.refreshes, self.outer = refreshes, outer_loads()
         self.waiters: dict[str, Waiter] = {}
         self.crowds: list[Crowd] = []
         self.unused: list[Orphan] = []
@@ -41,10 +40,10 @@ class Miss:
                 if load:
                     if self.is_overdue:
                         self.store.warn_once(SLOW, self.store.settings.max_wait)
-                    values |= {name: self.engine.handed(entry, self.call).value for name, entry in (await load.values()).items()}
+                    values |= {name: self.engine.handed(entry, self.call.tags).value for name, entry in (await load.values()).items()}
                 elif event:
                     replies = await self.wait(event, decided)
-                values |= {name: self.store.decode(self.engine.handed(entry, self.call).data) for name, entry in found.items()}
+                values |= {name: self.store.decode(self.engine.handed(entry, self.call.tags).data) for name, entry in found.items()}
             return values
         finally:
             with self.engine.lock:
@@ -86,7 +85,7 @@ class Miss:
 
     def collect(self, replies: dict[str, Entry]) -> dict[str, Entry]:
         """Tells the crowds what the server has answered, and takes the valid results."""
-        found = {}
+        found, outage = {}, self.engine.outage
         for name, waiter in list(self.waiters.items()):
             crowd = waiter.crowd
             if name in replies:
@@ -100,6 +99,12 @@ class Miss:
                 raise crowd.error
             if has_result and not (reply and self.must_load(reply)):
                 found[name] = crowd.result
+                if outage:
+                    outage.keep(name, crowd.result)
+                self.leave(name)
+            elif outage and not (reply and reply.token) and not self.call.is_warming and (copy := outage.get(name, 0)):
+                # In an outage, a load that began before this call is recent enough.
+                found[name] = copy
                 self.leave(name)
         return found
 
@@ -150,7 +155,7 @@ class Miss:
                 self.poll_at = now() + POLL
                 replies = dict(zip(self.waiters, entries))
                 leased = {name: entry for name, entry in replies.items() if entry.owns_lease()}
-                return replies | await self.engine.refreshes.take_over(leased, self.keys, call)
+                return replies | await self.refreshes.take_over(leased, self.keys, call)
             until = min(until, self.poll_at)
         elif not waiter.is_informed():
             until = min(until, now() + POLL)

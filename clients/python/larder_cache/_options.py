@@ -8,11 +8,12 @@ from importlib.util import find_spec
 from typing import Any, TypedDict
 
 from ._codecs import Codec, DefaultCodec
+from ._connections import is_cluster
 from ._lifetime import Seconds, seconds
 
 MAX_WAIT = 2
 REQUEST_TIMEOUT = 2
-TIMES = ("max_wait", "timeout", "request_timeout", "lease", "max_load_time", "refresh_pause", "local_ttl")
+TIMES = ("max_wait", "timeout", "request_timeout", "lease", "max_load_time", "refresh_pause", "local_ttl", "outage_ttl")
 
 
 class CacheError(Exception):
@@ -41,10 +42,13 @@ class Options(TypedDict, total=False):
     around_refresh: Callable[[], Any]
     max_refreshes: int
     refresh_pause: Seconds
+    max_loads: int
     max_fallback_loads: int
     jitter: float
     local_ttl: Seconds
     local_size: int
+    outage_ttl: Seconds
+    read_client: Any
     compress_above: int
     on_event: Callable[[str], object]
 
@@ -62,10 +66,13 @@ class Settings:
     around_refresh: Callable[[], Any] | None = None
     max_refreshes: int = 100
     refresh_pause: float = 1
+    max_loads: int | None = None
     max_fallback_loads: int = sys.maxsize
     jitter: float = 0.1
     local_ttl: float = 0
     local_size: int = 1000
+    outage_ttl: float = 0
+    read_client: Any = None
     compress_above: int | None = None
     on_event: Callable[[str], object] | None = None
 
@@ -75,8 +82,14 @@ class Settings:
                 raise ValueError(f"{name} must be above 0")
         if self.lease > 3600 or not 0 <= self.jitter <= 1 or self.local_ttl < 0:
             raise ValueError("lease must be at most 3600, jitter from 0 to 1, and local_ttl at least 0")
-        if not self.refresh_pause >= 0:
-            raise ValueError("refresh_pause must be at least 0")
+        if not (self.refresh_pause >= 0 and self.outage_ttl >= 0):
+            raise ValueError("refresh_pause and outage_ttl must be at least 0")
+        if self.max_loads is not None and not self.max_loads >= 1:
+            raise ValueError("max_loads must be at least 1")
+        if self.read_client is not None and self.local_ttl:
+            raise ValueError("read_client cannot be combined with local_ttl, because a copy from a replica could miss its notice")
+        if is_cluster(self.read_client):
+            raise ValueError("read_client must be a client of the reader port or of a replica, not a cluster client")
         if self.compress_above is not None and self.compress_above < 0:
             raise ValueError("compress_above must be at least 0")
         if self.compress_above is not None and not find_spec("lz4"):

@@ -14,7 +14,10 @@ from typing import Any, TypeVar, cast
 
 from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.core.cache import caches
+from django.core.exceptions import BadRequest, PermissionDenied, SuspiciousOperation
+from django.db import connections
 from django.http import Http404
+from django.http.multipartparser import MultiPartParserError
 from django.middleware.cache import CacheMiddleware
 from django.utils import timezone, translation
 from django.utils.cache import patch_cache_control, patch_vary_headers
@@ -22,7 +25,7 @@ from django.views.decorators.cache import cache_page as plain_cache_page
 
 from ._inputs import AUTHORIZATION, NOBODY, USER, Inputs
 from ._parts import Parts, bequeath
-from ._runtime import finish, now
+from ._runtime import finish, log, now
 from ._stamps import Stamps
 from ._store import Entry
 
@@ -45,6 +48,12 @@ def variant(inputs: Inputs, names: Sequence[str]) -> str:
 
 def header_of(name: str) -> str:
     return name.removeprefix("HTTP_").replace("_", "-").title() if name.startswith("HTTP_") else "Cookie"
+
+
+def is_refusal(error: BaseException) -> bool:
+    """Whether Django or a REST framework answers this exception with a 4xx status."""
+    status = getattr(error, "status_code", None)
+    return isinstance(error, (Http404, PermissionDenied, BadRequest, SuspiciousOperation, MultiPartParserError)) or isinstance(status, int) and status < 500
 
 
 class Verdict(CacheMiddleware):
@@ -119,7 +128,7 @@ class Visit:
             if may_render and self.is_due(name, entry):
                 entry = await self.renders.read(name, bool(self.parts.own), self.began)
             if entry.value:
-                names, own_variant, stored, response = entry.value
+                names, own_variant, *_ = entry.value
                 if (wanted := variant(self.inputs, names)) != own_variant:
                     await store.release({name: entry})
                     self.path[name], suffix = names, f".{wanted}"
@@ -133,15 +142,32 @@ class Visit:
                     await store.release({name: entry})
                     break
                 if not entry.token and (may_render or not entry.is_stale):
-                    bequeath(entry.tags or ())
-                    for outer in self.outer:
-                        outer.inputs.read.update(it for it in names if not it.startswith(STAMPED))
-                    response["Age"] = max(0, int(time.time() - stored))
-                    return response
+                    return self.page_of(entry)
             if may_render:
                 self.name, self.entry = name, entry
             break
         return None
+
+    def page_of(self, entry: Entry) -> Any:
+        names, _, stored, response = entry.value
+        bequeath(entry.tags or ())
+        for outer in self.outer:
+            outer.inputs.read.update(it for it in names if not it.startswith(STAMPED))
+        if entry.is_stale:
+            self.renders.store.count("stale_hits")
+        response["Age"] = max(0, int(time.time() - stored))
+        return response
+
+    def old_page(self, error: Exception) -> Any:
+        """Returns the stale page in place of a render that has failed, or else raises the error."""
+        if not self.stale or not self.entry.value or is_refusal(error):
+            raise error
+        log.error("The view of %s failed, so its old page is served", self.request.path, exc_info=error)
+        for connection in connections.all(initialized_only=True):
+            # The exception would have rolled the request's transaction back.
+            if connection.settings_dict["ATOMIC_REQUESTS"] and any(not it._from_testcase for it in connection.atomic_blocks):
+                connection.set_rollback(True)
+        return self.page_of(self.entry)
 
     async def detour(self, key: str, name: str) -> str | None:
         """Returns the suffix of this request's variant if that is cached, although the page that leads to it is missing."""
@@ -176,7 +202,7 @@ class Visit:
             yield
         except BaseException as error:
             self.renders.engine.hand_tags(self.parts.own)
-            self.abandon(isinstance(error, Http404), is_async)
+            self.abandon(is_refusal(error), is_async)
             raise
 
     def abandon(self, is_gone: bool = False, is_async: bool = False) -> None:
@@ -203,13 +229,19 @@ class Visit:
 
         def guarded_render() -> Any:
             restore()
-            with self.guarding(), self.parts.collecting():
-                return render()
+            try:
+                with self.guarding(), self.parts.collecting():
+                    return render()
+            except Exception as error:  # noqa: BLE001 - it is raised again unless there is an old page
+                return self.old_page(error)
 
         async def guarded_async_render() -> Any:
             restore()
-            with self.guarding(is_async=True), self.parts.collecting():
-                return await render()
+            try:
+                with self.guarding(is_async=True), self.parts.collecting():
+                    return await render()
+            except Exception as error:  # noqa: BLE001 - it is raised again unless there is an old page
+                return self.old_page(error)
 
         def guarded_close() -> None:
             # Without this, the request would refer to itself until the next garbage collection.
@@ -258,7 +290,7 @@ def cache_page(
 ) -> Callable[[View], View]:
     """`tags` are format strings for the view's arguments, or a function that takes the request and those arguments.
 
-    For `stale` seconds after the timeout, one request renders the page while the others get the old one.
+    For `stale` seconds after the timeout, one request renders the page while the others get the old one. That request gets it too if its view raises.
     """
     if stale < 0:
         raise ValueError("stale must be at least 0")
@@ -279,20 +311,26 @@ def cache_page(
         def serve(request: Any, /, *args: Any, **kwargs: Any) -> Any:
             if not (visit := begin(request, args, kwargs)):
                 return plain(request, *args, **kwargs)
-            with visit.guarding():
-                if (response := visit.cached_response()) is not None:
-                    return response
-                with visit.rendering():
-                    return visit.finish(view(request, *args, **kwargs))
+            try:
+                with visit.guarding():
+                    if (response := visit.cached_response()) is not None:
+                        return response
+                    with visit.rendering():
+                        return visit.finish(view(request, *args, **kwargs))
+            except Exception as error:  # noqa: BLE001 - it is raised again unless there is an old page
+                return visit.old_page(error)
 
         async def serve_async(request: Any, /, *args: Any, **kwargs: Any) -> Any:
             if not (visit := begin(request, args, kwargs)):
                 return await plain(request, *args, **kwargs)
-            with visit.guarding(is_async=True):
-                if (response := await sync_to_async(visit.cached_response)()) is not None:
-                    return response
-                with visit.rendering():
-                    return await sync_to_async(visit.finish)(await view(request, *args, **kwargs))
+            try:
+                with visit.guarding(is_async=True):
+                    if (response := await sync_to_async(visit.cached_response)()) is not None:
+                        return response
+                    with visit.rendering():
+                        return await sync_to_async(visit.finish)(await view(request, *args, **kwargs))
+            except Exception as error:  # noqa: BLE001 - it is raised again unless there is an old page
+                return visit.old_page(error)
 
         return cast(View, functools.wraps(view)(serve_async if iscoroutinefunction(view) else serve))
 

@@ -1,21 +1,19 @@
 """Decides what becomes of a token that arrives with a usable value: the caller refreshes it, the background does, or nobody does yet."""
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from ._core import Core
 from ._frameworks import refresh_context
 from ._loading import Call, Load
 from ._runtime import now
 from ._store import Entry
 
-if TYPE_CHECKING:
-    from ._engine import Engine
-
 CROWDED = "'max_refreshes' (%d) refreshes are running, so further stale values are served without one. Check the source, or raise that option."
 
 
 class Refreshes:
-    def __init__(self, engine: "Engine") -> None:
+    def __init__(self, engine: Core) -> None:
         self.engine, self.store, self.settings = engine, engine.store, engine.settings
         self.running: set[Load] = set()
 

@@ -8,6 +8,7 @@ greenlet that waits for such a lock stops the whole process.
 """
 
 import asyncio
+import functools
 import inspect
 import logging
 import threading
@@ -23,7 +24,8 @@ from ._options import Settings
 T = TypeVar("T")
 Work = Coroutine[Any, Any, T]
 Command = tuple[str | bytes | int, ...]
-now = time.perf_counter
+# Deadlines and the order of events need a clock that runs, also in a test that has frozen those of `time`.
+now = functools.partial(time.clock_gettime, time.CLOCK_MONOTONIC) if hasattr(time, "CLOCK_MONOTONIC") else functools.partial(time.perf_counter)
 log = logging.getLogger("larder_cache")
 
 

@@ -15,7 +15,11 @@ from ._orphans import Orphan, Orphans
 from ._parts import builders
 from ._runtime import Command, Tasks, Threads, log, now
 
-COUNTERS = ("hits", "misses", "loads", "load_errors", "waits", "fallbacks", "refused_stores")
+COUNTERS = (
+    "hits", "stale_hits", "outage_hits", "misses", "loads", "load_errors", "load_seconds", "waits", "fallbacks", "refused_stores", "failed_invalidations",
+)
+# The keys of a write-behind queue contain this, and no pattern deletes them.
+QUEUE_MARK = "\0writes{"
 ENTRY_MAGIC = b"L\x01"
 PLAIN_ABSENT = b"\0absent"
 POLL = 0.02
@@ -122,17 +126,20 @@ class Store:
         self.settings = settings
         self.lease: Command = () if settings.lease == SERVER_LEASE else ("LEASE", millis(settings.lease))
         self.failures = 0
+        # The cache rides out an outage, and no read asks the server.
+        self.is_out = False
         self.paused_until = self.plain_until = self.untagged_until = self.quiet_until = -math.inf
         self.compress_above = None if is_in_memory(runtime.client) else settings.compress_above
         # The details cost a hit a tenth more, so a cache asks for them only once it has a use for them.
-        self.wants_details = self.compress_above is not None or bool(settings.local_ttl)
+        self.keeps_copies = bool(settings.local_ttl or settings.outage_ttl)
+        self.wants_details = self.compress_above is not None or self.keeps_copies
         self.backlog = backlog_of(runtime.client)
         # Until these times, a key whose refresh has failed is not refreshed again.
         self.rests: dict[str, float] = {}
-        self.counts = dict.fromkeys(COUNTERS, 0)
+        self.counts: dict[str, float] = dict.fromkeys(COUNTERS, 0)
         self.warned: set[str] = set()
         library = library_of(runtime.client).title()
-        self.exceptions = import_module(f"{library.lower()}.exceptions")
+        self.exceptions: Any = import_module(f"{library.lower()}.exceptions")
         self.errors: tuple[type[Exception], ...] = (
             getattr(self.exceptions, f"{library}Error"), getattr(self.exceptions, f"{library}ClusterException"), OSError,
         )
@@ -145,6 +152,20 @@ class Store:
                 self.settings.on_event(counter)
             except Exception as error:  # noqa: BLE001 - metrics must not fail a call
                 self.warn("The hook 'on_event' failed", error)
+
+    def count_hit(self, entry: Entry) -> None:
+        self.count("hits")
+        if entry.is_stale:
+            self.count("stale_hits")
+
+    def is_forbidden(self, error: Exception) -> bool:
+        return isinstance(error, (self.exceptions.NoPermissionError, self.exceptions.AuthenticationError))
+
+    def is_known_down(self) -> bool:
+        """Whether a request would only wait for its timeout. A repetition or a probe will find out when that changes."""
+        if self.is_out or self.backlog.is_cut_off and self.backlog.groups:
+            return True
+        return self.failures >= FAILURES_BEFORE_PAUSE and now() < self.paused_until
 
     def is_pool_full(self, error: Exception) -> bool:
         return isinstance(error, self.exceptions.MaxConnectionsError) or says(error, "Too many connections")
@@ -162,11 +183,12 @@ class Store:
                 if self.is_pool_full(error) and now() < began + self.settings.deletion_timeout:
                     await self.runtime.sleep(POLL)
                     continue
+                self.backlog.is_cut_off = self.is_outage(error)
                 if self.is_outage(error):
                     self.failures += 1
                     self.paused_until = now() + PAUSE
                 return [error] * len(commands)
-            self.failures = 0
+            self.failures, self.backlog.is_cut_off = 0, False
             return replies
         return []
 
@@ -208,7 +230,13 @@ class Store:
         """Whether the entry may be one whose invalidation has failed."""
         return self.backlog.covers(name, self.settings.tag_scope)
 
+    def hides(self, name: str) -> bool:
+        """Whether this thread's transaction has invalidated the entry."""
+        return bool(self.backlog.hidden) and self.backlog.hides(name, self.settings.tag_scope)
+
     def bypasses(self, name: str) -> bool:
+        if self.hides(name):
+            return True
         if not self.backlog.groups or not self.is_outdated(name):
             return False
         self.backlog.attend(self)
@@ -225,7 +253,7 @@ class Store:
 
     async def ask_entries(self, commands: list[Command], shares: bool = False) -> list[Any]:
         """Sends CACHE.GET. The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process."""
-        wants_tags = shares or builders() or self.settings.local_ttl or self.backlog.groups
+        wants_tags = shares or builders() or self.keeps_copies or self.backlog.groups
         if wants_tags and now() >= self.untagged_until:
             replies = await self.send([(*it, *DETAILS, "WITHTAGS") for it in commands])
             if again := [at for at, reply in enumerate(replies) if says(reply, "syntax error")]:
@@ -246,7 +274,7 @@ class Store:
 
     async def read(self, names: Sequence[str], has_tags: bool, shares: bool = False, takes_stale: bool = True) -> list[Entry]:
         """With `shares`, an entry also describes another caller's lease."""
-        if not self.backlog.groups:
+        if not self.backlog.groups and not self.backlog.hidden:
             entries = await self.read_server(names, has_tags, shares)
         else:
             wanted = [name for name in names if not self.bypasses(name)]
@@ -260,7 +288,7 @@ class Store:
         return entries
 
     async def read_server(self, names: Sequence[str], has_tags: bool, shares: bool) -> list[Entry]:
-        if self.failures and self.is_paused():
+        if self.is_out or self.failures and self.is_paused():
             return [Entry("down") for _ in names]
         sent = now()
         if sent < self.plain_until and not has_tags:
@@ -290,7 +318,7 @@ class Store:
 
     async def peek(self, name: str) -> Entry:
         """Reads without taking a lease."""
-        if self.bypasses(name) or self.failures and self.is_paused():
+        if self.is_out or self.bypasses(name) or self.failures and self.is_paused():
             return Entry("down")
         sent = now()
         if sent < self.plain_until:
@@ -304,16 +332,38 @@ class Store:
         entry = reply[0] != b"miss" and self.hit(sent, reply[1], None, reply[0]) or Entry("miss", sent)
         return Entry("down") if entry.tags and self.backlog.has_any_tag(entry.tags) else entry
 
+    async def force(self, name: str, has_tags: bool) -> Entry | None:
+        """Takes the lease even of a fresh entry. Returns None if the server cannot do that, or the entry is unreadable."""
+        if self.is_out or self.bypasses(name):
+            return Entry("down")
+        sent = now()
+        [reply] = await self.send([("CACHE.GET", name, *self.lease, "FORCE", *DETAILS)])
+        if says(reply, "syntax error", *OTHER_FORMAT):
+            return None
+        if isinstance(reply, Exception):
+            entry = await self.recover(name, reply, has_tags, sent)
+            # A server without leases stores any value.
+            return entry if entry.state == "down" else Entry("miss", sent)
+        if reply[0] in (b"miss", b"busy"):
+            return Entry(reply[0].decode(), sent, token=reply[2])
+        return self.hit(sent, reply[1], reply[2], reply[0]) if reply[2] else Entry("down")
+
+    async def reserve(self, name: str) -> bytes | None:
+        [reply] = await self.send([("CACHE.RESERVE", name, millis(self.settings.lease))])
+        if is_unknown(reply):
+            self.warn_once("The server lacks CACHE.RESERVE, which needs Larder 0.8. A write-through only invalidates its key.")
+        elif isinstance(reply, Exception):
+            refuse_shared(reply)
+        return None if isinstance(reply, Exception) else bytes(reply)
+
     async def read_plain(self, names: Sequence[str]) -> list[Entry]:
-        sent, entries = now(), []
-        for reply in await self.send([("GET", name) for name in names]):
-            if isinstance(reply, Exception):
-                entries.append(self.failed(reply))
-            elif reply is None or reply.startswith(ENTRY_MAGIC):
-                entries.append(Entry("miss", sent))
-            else:
-                entries.append(self.hit(sent, None if reply == PLAIN_ABSENT else reply, None) or Entry("miss", sent))
-        return entries
+        sent = now()
+        return [self.failed(it) if isinstance(it, Exception) else self.plain_entry(sent, it) for it in await self.send([("GET", name) for name in names])]
+
+    def plain_entry(self, sent: float, reply: bytes | None) -> Entry:
+        if reply is None or reply.startswith(ENTRY_MAGIC):
+            return Entry("miss", sent)
+        return self.hit(sent, None if reply == PLAIN_ABSENT else reply, None) or Entry("miss", sent)
 
     def encode(self, value: Any) -> bytes | None:
         return None if value is None else self.settings.codec.dumps(value)
@@ -360,7 +410,7 @@ class Store:
 
     def failed(self, error: Exception) -> Entry:
         refuse_shared(error)
-        if isinstance(error, (self.exceptions.NoPermissionError, self.exceptions.AuthenticationError)) or says(error, "WRONGTYPE"):
+        if self.is_forbidden(error) or says(error, "WRONGTYPE"):
             raise CacheError(f"the server refuses the read: {error}") from error
         if isinstance(error, self.exceptions.OutOfMemoryError):
             self.warn("The cache is full, so loaded values are not stored", error)
@@ -396,32 +446,37 @@ class Store:
                 return ("EVAL", SET_COMPRESSED, 1, name, packed, *token, *times, *tagged)
         return ("CACHE.SET", name, data or b"", *token, *times, *absent, *tagged)
 
-    async def put(self, name: str, value: Any, lifetime: Lifetime, tags: Sequence[str]) -> None:
-        """Stores a value without a token, which ends the lease of any running load. If that fails, the old value is deleted."""
-        is_stored, began = False, self.backlog.writes.begin(name)
+    async def put(self, values: Mapping[str, Any], lifetime: Lifetime, tags: Sequence[str], condition: Command = ()) -> None:
+        """Stores values from their writer, which ends the lease of any running load. Where that fails, the old value is deleted."""
+        stored, began = set[str](), {name: self.backlog.writes.begin(name) for name in values}
         try:
-            if (times := lifetime.of(value)) and self.accepts_tags(tags):
-                is_stored = await self.try_put(name, self.encode(value), *times, tags)
+            chosen = {name: (self.encode(value), *times) for name, value in values.items() if (times := lifetime.of(value))}
+            if chosen and self.accepts_tags(tags):
+                stored = await self.try_put(chosen, tags, condition)
         finally:
-            self.backlog.writes.end(name, began, is_stored)
-            if not is_stored:
-                await self.delete([name])
+            for name, time in began.items():
+                self.backlog.writes.end(name, time, name in stored)
+            await self.delete([name for name in values if name not in stored])
 
-    async def try_put(self, name: str, data: bytes | None, ttl: float, stale: float, tags: Sequence[str]) -> bool:
-        command = self.set_command(name, data, ttl, stale, tags, ())
-        [reply] = await self.send([command])
-        if tags and (is_unknown(reply) or says(reply, "tags are off", "syntax error")):
-            raise TagsUnsupported(NO_TAGS) from reply
-        if is_unknown(reply):
+    async def try_put(self, values: dict[str, tuple[bytes | None, float, float]], tags: Sequence[str], condition: Command) -> set[str]:
+        """Returns the keys that have no older value any more. The server sees to that if it refuses a condition."""
+        commands = {name: self.set_command(name, *it, tags, condition) for name, it in values.items()}
+        replies = dict(zip(commands, await self.send(list(commands.values()))))
+        if refusal := next((it for it in replies.values() if tags and (is_unknown(it) or says(it, "tags are off", "syntax error"))), None):
+            raise TagsUnsupported(NO_TAGS) from refusal
+        again = {name: commands[name] for name, reply in replies.items() if says(reply, *OTHER_FORMAT, "WRONGTYPE")}
+        await self.delete(list(again))
+        if any(map(is_unknown, replies.values())):
             self.fall_back()
-            [reply] = await self.send([self.write_command(name, Entry("miss", data=data), ttl, stale, ())])
-        elif says(reply, *OTHER_FORMAT, "WRONGTYPE"):
-            await self.delete([name])
-            [reply] = await self.send([command])
-        if isinstance(reply, Exception):
-            refuse_shared(reply)
-            self.warn("A value was not stored", reply)
-        return not isinstance(reply, Exception)
+            again = {name: self.write_command(name, Entry("miss", data=data), ttl, stale, ()) for name, (data, ttl, stale) in values.items()}
+        replies |= zip(again, await self.send(list(again.values())))
+        for reply in replies.values():
+            if isinstance(reply, Exception):
+                refuse_shared(reply)
+                self.warn("A value was not stored", reply)
+            elif reply == 0:
+                self.count("refused_stores")
+        return {name for name, reply in replies.items() if not isinstance(reply, Exception)}
 
     async def write(self, entries: dict[str, Entry], times: Mapping[str, Times], tags: Sequence[str]) -> dict[str, Outcome]:
         """Stores loaded values. An accepted token proves that the value was still valid when it was sent."""
@@ -494,7 +549,8 @@ class Store:
             return count
         count, names, kept = 0, [], {it.encode() for it in spared}
         async for name in self.runtime.scan(pattern, page or 1000):
-            if name not in kept and name not in spared:
+            is_queue = (QUEUE_MARK if isinstance(name, str) else QUEUE_MARK.encode()) in name
+            if name not in kept and name not in spared and not is_queue:
                 names.append(name)
             if len(names) == 1000:
                 count, names = count + await self.delete_found(names, keeps_shared), []

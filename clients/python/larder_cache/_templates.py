@@ -18,6 +18,7 @@ UNCACHED = "Some calls with the key %r are not cached, because %s"
 RUNS_ON = "an argument contains the text that follows it. Put that argument last, or use another separator."
 LOOKS_LIKE_NONE = "the string 'None' would share its key with None."
 OVERLAPS = "their key could also be that of another function. Begin each function's key with a text of its own."
+SUBCLASS = "objects of different subclasses could share it. Add {self.__class__.__name__} to the key, or pass ignore=['self.__class__'] if they may."
 log = logging.getLogger("larder_cache")
 # For each client, the function that has each template of each cache.
 owners: WeakKeyDictionary[Any, "Owners"] = WeakKeyDictionary()
@@ -37,13 +38,26 @@ class KeyFormatter(Formatter):
 FORMATTER = KeyFormatter()
 
 
-def identity(function: Any, ignore: Sequence[str]) -> object:
-    """Is equal for a function that is defined again, unless it has captured other plain values or is bound to another object."""
+class Captured:
+    """Is equal for the same object. It keeps that alive, so that no other gets its address."""
+
+    def __init__(self, value: object) -> None:
+        self.value = value
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Captured) and other.value is self.value
+
+
+def identity(function: Any, ignore: Sequence[str], outer: tuple[object, ...] = ()) -> object:
+    """Is equal for a function that is defined again, unless it has captured other values or objects, or is bound to another object."""
     inner = inspect.unwrap(function)
     if not (code := getattr(inner, "__code__", None)):
         return id(inner)
     captured = inspect.getclosurevars(inner).nonlocals if all(map(is_filled, inner.__closure__ or ())) else {}
-    values = {name: it for name, it in captured.items() if isinstance(it, Scalar) and name not in ignore}
+    values = {
+        name: it if isinstance(it, Scalar) else identity(it, ignore, (*outer, inner)) if inspect.isroutine(it) and hasattr(it, "__code__") else Captured(it)
+        for name, it in captured.items() if name not in ignore and inner not in outer
+    }
     # A reloaded module may have changed its named functions. Lambdas differ only in their code.
     place = (code.co_filename, code.co_qualname, code if code.co_name == "<lambda>" else None)
     return place, values, id(getattr(function, "__self__", None))
@@ -93,6 +107,10 @@ class Template:
                 self.fields.append(field)
                 self.texts.append("")
         self.check()
+        # The class that defines the method, unless the key may be shared with subclasses or tells them apart.
+        roots, owner = {it.partition(".")[0] for it in self.fields}, self.name.rpartition(".")[0]
+        is_covered = any(it.startswith("self.__class__") for it in (*self.fields, *ignore))
+        self.owner = owner if "self" in roots and owner and not owner.endswith("<locals>") and not is_covered else None
 
     def check(self) -> None:
         named, parameters = {re.split(r"[.\[]", it)[0] for it in self.fields}, self.signature.parameters
@@ -133,6 +151,8 @@ class Template:
         return None, tags
 
     def ambiguity(self, key: str, arguments: dict[str, Any]) -> str | None:
+        if self.owner and arguments["self"].__class__.__qualname__ != self.owner:
+            return SUBCLASS
         values = [FORMATTER.get_field(field, (), arguments)[0] for field in self.fields]
         if any(isinstance(value, str) and (value + text).find(text) < len(value) for value, text in zip(values[:-1], self.texts[1:])):
             return RUNS_ON

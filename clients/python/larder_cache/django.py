@@ -135,15 +135,16 @@ class OnDjango(RedisCache):
     def __init__(self, server: str | list[str], params: dict[str, Any]) -> None:
         RedisCache.__init__(self, server, params)
         self._configure(server, params)
-        self._params, options = params, {**TIMEOUTS, **translate(self._options)}
+        self._params, self._connections = params, self._connect({**TIMEOUTS, **translate(self._options)})
+        self._store = self._engines.values.store
+
+    def _connect(self, options: dict[str, Any]) -> LeaseAwareClient:
         if self._options.keys() & {"max_connections", "pool_class"} and not any(map(str.isupper, self._options)):
             # Django applies such a limit to each thread.
-            self._connections = LeaseAwareClient(self._servers, **options)
-        else:
-            # The default limit of redis-py 8 would refuse the 101st thread.
-            options = options if "pool_class" in options else {"max_connections": 2**31, **options}
-            self._connections = clients.get(self._identity) or clients.setdefault(self._identity, LeaseAwareClient(self._servers, **options))
-        self._store = self._engines.values.store
+            return LeaseAwareClient(self._servers, **options)
+        # The default limit of redis-py 8 would refuse the 101st thread.
+        options = options if "pool_class" in options else {"max_connections": 2**31, **options}
+        return clients.get(self._identity) or clients.setdefault(self._identity, LeaseAwareClient(self._servers, **options))
 
     def _parts(self) -> tuple[Any, Any, Any]:
         codec = self._connections._serializer

@@ -1,7 +1,8 @@
 """Clients that keep a cache in memory, for the unit tests of an application. `Cache` and `AsyncCache` run unchanged on them.
 
 They follow the server's rules for leases, stale periods and tags. To keep tests repeatable, they neither shorten a TTL at random nor
-refresh a value early. They answer only the commands that the caches send.
+refresh a value early. Their clock is `time.time`, so values also expire under freezegun or time-machine. They answer only the commands
+that the caches send.
 """
 
 import asyncio
@@ -9,6 +10,7 @@ import itertools
 import math
 import threading
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Self
 
@@ -16,10 +18,13 @@ from redis.exceptions import ResponseError
 
 from ._globs import compiled
 from ._lifetime import Seconds, seconds
+from ._memory_queue import MemoryQueue
 
 __all__ = ["AsyncMemoryClient", "MemoryClient"]
 
 DEFAULT_LEASE_MS = 10_000
+# This bit marks the token of a write-through.
+RESERVED = 1 << 63
 
 
 @dataclass(slots=True)
@@ -33,6 +38,10 @@ class Record:
     lease: bytes = b""
     leased_at: float = 0
     lease_until: float = 0
+    is_reserved: bool = False
+    version: int = 0
+    # A string that is no entry, as Django's back end stores them.
+    is_plain: bool = False
 
 
 class Memory:
@@ -47,6 +56,7 @@ class Memory:
         # Leases and invalidations of tags are numbered together, so that a token tells which of those came later.
         self._numbers = itertools.count(1)
         self._invalidated: dict[bytes, int] = {}
+        self._queues: dict[bytes, MemoryQueue] = {}
         self._skipped = 0.0
 
     def advance(self, time: Seconds) -> None:
@@ -58,18 +68,25 @@ class Memory:
         """Deletes all keys, as between two tests."""
         with self._lock:
             self._records.clear()
+            self._queues.clear()
 
     def _run(self, command: tuple[Any, ...]) -> Any:
         name, *words = (it if isinstance(it, bytes) else str(it).encode() for it in command)
-        handlers = {
-            b"CACHE.GET": self._get, b"CACHE.SET": self._set, b"CACHE.EXTEND": self._extend, b"CACHE.RELEASE": self._release,
-            b"CACHE.INVALIDATE": self._invalidate, b"DEL": self._delete,
-        }
-        if name not in handlers:
+        if not (handler := self._handlers().get(name)):
             raise ResponseError(f"the client in memory only serves Cache and AsyncCache, and has no {name.decode()}")
         with self._lock:
-            self._now = (time.monotonic() + self._skipped) * 1000
-            return handlers[name](words[0], words[1:])
+            self._now = (time.time() + self._skipped) * 1000
+            return handler(words[0], words[1:])
+
+    def _handlers(self) -> dict[bytes, Callable[[bytes, list[bytes]], Any]]:
+        return {
+            b"CACHE.GET": self._get, b"CACHE.PEEK": lambda key, words: self._get(key, [b"LEASE", b"0", *words]), b"CACHE.RESERVE": self._reserve,
+            b"CACHE.SET": self._set, b"CACHE.EXTEND": self._extend, b"CACHE.RELEASE": self._release, b"CACHE.INVALIDATE": self._invalidate,
+            b"DEL": self._delete, b"EVAL": self._eval,
+        }
+
+    def _eval(self, script: bytes, words: list[bytes]) -> Any:
+        return self._queues.setdefault(words[1], MemoryQueue()).run(script.decode(), words[4:], self._now)
 
     def _find(self, key: bytes) -> Record | None:
         record = self._records.get(key)
@@ -86,22 +103,40 @@ class Memory:
         return record.lease + b"%016x" % next(self._numbers)
 
     def _get(self, key: bytes, words: list[bytes]) -> list[Any]:
-        options, record, now = dict(zip(words[::2], words[1::2])), self._find(key) or Record(), self._now
+        pairs, is_forced = [it for it in words if it not in (b"FORCE", b"WITHTAGS")], b"FORCE" in words
+        options, record, now = dict(zip(pairs[::2], pairs[1::2])), self._find(key) or Record(), self._now
+        if record.is_plain:
+            raise ResponseError("the key holds a plain string, not a cache entry")
         lease_ms, is_fresh = int(options.get(b"LEASE", DEFAULT_LEASE_MS)), now < record.fresh_until
         value: Any
         state, value = (b"miss", None) if now >= record.until else (b"absent" if record.value is None else b"hit" if is_fresh else b"stale", record.value)
         if state != b"miss" and b"DETAILS" in options:
             value = [max(0, math.ceil(record.fresh_until - now)), b"plain", value, *([sorted(record.tags)] if b"WITHTAGS" in words else [])]
-        if is_fresh or not lease_ms:
+        if is_fresh and not is_forced or not lease_ms:
             return [state, value, None]
-        if now >= record.lease_until:
+        if now >= record.lease_until or is_forced and not record.is_reserved:
             record.lease, record.leased_at, record.lease_until = b"%016x" % next(self._numbers), now, now + lease_ms
             self._records[key] = record
             return [state, value, self._token(record)]
         state, age = b"busy" if state == b"miss" else state, int(now - record.leased_at)
         if b"SHARE" not in options:
             return [state, value, None]
-        return [state, value, self._token(record) if age >= int(options[b"SHARE"]) else None, age, record.lease]
+        return [state, value, self._token(record) if age >= int(options[b"SHARE"]) and not record.is_reserved else None, age, record.lease]
+
+    def _reserve(self, key: bytes, words: list[bytes]) -> bytes:
+        lease = b"%016x" % (RESERVED | next(self._numbers))
+        record = self._records[key] = Record(lease=lease, leased_at=self._now, lease_until=self._now + int(words[0]), is_reserved=True)
+        return self._token(record)
+
+    def _admits_write(self, key: bytes, token: bytes, version: int) -> bool:
+        record = self._find(key)
+        if record and self._leased(key, token) and record.version < max(version, 1):
+            return True
+        if record and version and record.is_reserved and record.lease != token[:16]:
+            record.version = max(record.version, version)
+        elif not (record and version and record.until and record.version >= version):
+            self._delete(key, [])
+        return False
 
     def _set(self, key: bytes, words: list[bytes]) -> int:
         value, rest, options, tags = words[0], iter(words[1:]), {}, frozenset[bytes]()
@@ -109,14 +144,16 @@ class Memory:
             options[word] = b"" if word == b"ABSENT" else next(rest)
             if word == b"TAGS":
                 tags = frozenset(itertools.islice(rest, int(options[word])))
+        version, old = int(options.get(b"VERSION", 0)), self._find(key) or Record()
         if token := options.get(b"TOKEN"):
-            if not self._leased(key, token):
+            if int(token[:16], 16) & RESERVED and not self._admits_write(key, token, version) or not self._leased(key, token):
                 return 0
             if any(self._invalidated.get(tag, 0) > int(token[16:], 16) for tag in tags):
                 self._release(key, [token])
                 return 0
         fresh_until = self._now + int(options[b"TTL"])
-        self._records[key] = Record(None if b"ABSENT" in options else value, tags, fresh_until, fresh_until + int(options.get(b"STALE", 0)))
+        until = fresh_until + int(options.get(b"STALE", 0))
+        self._records[key] = Record(None if b"ABSENT" in options else value, tags, fresh_until, until, version=version or old.version)
         return 1
 
     def _extend(self, key: bytes, words: list[bytes]) -> int:
@@ -149,7 +186,12 @@ class Pipeline:
         self._commands.append(command)
 
     def execute(self, **_: Any) -> Any:
-        replies = list(map(self._client._run, self._commands))
+        replies = []
+        for command in self._commands:
+            try:
+                replies.append(self._client._run(command))
+            except ResponseError as error:
+                replies.append(error)
         return asyncio.sleep(0, replies) if isinstance(self._client, AsyncMemoryClient) else replies
 
 

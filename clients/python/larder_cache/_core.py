@@ -1,0 +1,101 @@
+"""The state of one cache that its reads, misses, loads and refreshes share."""
+
+import threading
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any
+from uuid import UUID
+
+from ._connections import is_in_memory
+from ._crowd import Crowd
+from ._local import Local
+from ._options import CacheError
+from ._outage import Outage
+from ._parts import Parts, bequeath, builders
+from ._runtime import now
+from ._store import Entry, Store, scoped_tags
+
+Key = str | int | UUID
+# Returns the encoded values of the keys that wait in a write-behind queue, or None if that cannot be read.
+Pending = Callable[[Sequence[str]], Awaitable[dict[str, bytes | None] | None]]
+
+
+class Core:
+    def __init__(self, store: Store, prefix: str, limited_with: "Core | None") -> None:
+        """The loads of `limited_with` and of this cache count together for `max_loads`."""
+        self.store, self.runtime, self.settings = store, store.runtime, store.settings
+        self.prefix, self.scope, self.limited_with = prefix, store.settings.tag_scope or "", limited_with
+        self.is_closed = False
+        self.pending: Pending | None = None
+        self.reset()
+
+    def reset(self) -> None:
+        settings, has_server = self.settings, not is_in_memory(self.runtime.client)
+        self.lock = threading.Lock()
+        self.crowds: dict[str, Crowd] = {}
+        self.store.orphans.reset()
+        self.fallback_loads = self.runtime.semaphore(settings.max_fallback_loads)
+        self.load_slots = self.runtime.semaphore(settings.max_loads) if settings.max_loads else None
+        self.local = Local(self.store, self.prefix) if settings.local_ttl and has_server else None
+        self.outage = Outage(self.store, self.scope) if settings.outage_ttl and has_server else None
+
+    def check_open(self) -> None:
+        if self.is_closed:
+            raise CacheError("the cache is closed")
+
+    def name(self, key: Key) -> str:
+        if not isinstance(key, (str, int, UUID)):
+            raise TypeError(f"a key must be a string, an integer or a UUID, not {type(key).__name__}")
+        return f"{self.prefix}{key}"
+
+    def scoped(self, tags: Iterable[str]) -> list[str]:
+        return scoped_tags(self.scope, tags)
+
+    def crowd(self, name: str) -> Crowd:
+        return self.crowds.get(name) or self.crowds.setdefault(name, Crowd())
+
+    def dismiss(self, name: str, crowd: Crowd) -> None:
+        if not crowd.waiters and not crowd.loads and self.crowds.get(name) is crowd:
+            del self.crowds[name]
+
+    def handed(self, entry: Entry, tags: Sequence[str]) -> Entry:
+        """Every value passes here on its way to a caller, which may be building another."""
+        if builders():
+            bequeath([*(entry.tags or ()), *self.scoped(tags)])
+        return entry
+
+    def hand_tags(self, own: Iterable[str], inherited: Iterable[str] = ()) -> None:
+        """A caller that catches the error of a load may cache what it builds instead, which depends on the same tags."""
+        if builders():
+            bequeath(inherited)
+            # An invalid tag may be the cause of that error.
+            with suppress(TypeError, ValueError):
+                bequeath(self.scoped(own))
+
+    @contextmanager
+    def uncached(self, tags: Sequence[str]) -> Iterator[None]:
+        """Surrounds a call that bypasses the cache. It may still add tags, and an outer value inherits them."""
+        parts = Parts(tags)
+        try:
+            with parts.collecting():
+                yield
+        finally:
+            self.hand_tags(parts.own)
+
+    async def fetch(self, loader: Callable[[Any], Any], keys: dict[str, Any], is_batch: bool, is_down: bool) -> tuple[dict[str, Any], bool]:
+        """Returns the values of the source or of its queued writes, and whether they are known to be the newest."""
+        pending: dict[str, bytes | None] | None = {}
+        if self.pending:
+            pending = None if is_down else await self.pending(list(keys))
+        values = {name: self.store.decode(data) for name, data in (pending or {}).items()}
+        if wanted := {name: key for name, key in keys.items() if name not in values}:
+            began = now()
+            try:
+                result = await self.runtime.call(loader, list(wanted.values()) if is_batch else next(iter(wanted.values())))
+            finally:
+                self.store.counts["load_seconds"] += now() - began
+            if is_batch and not hasattr(result, "items"):
+                raise TypeError(f"a loader of several keys must return a dict from keys to values, not {type(result).__name__}")
+            found = {self.name(key): value for key, value in result.items()} if is_batch else dict.fromkeys(wanted, result)
+            values |= {name: found.get(name) for name in wanted}
+        return values, pending is not None
