@@ -18,6 +18,18 @@ test("a load", async () => {
   await client.quit();
   expect([value, onWarning.mock.calls]).toEqual([{ a: [1] }, []]);
 });
+test("fake timers", async () => {
+  jest.useFakeTimers();
+  const cache = new Cache(new (require("larder-cache/testing").MemoryClient)(), "c");
+  const crowd = (value) => Promise.all([1, 2, 3].map(() => cache.getOrLoad(1, async () => value, { ttl: 60 })));
+  expect([await crowd(1), await crowd(2)]).toEqual([[1, 1, 1], [1, 1, 1]]);
+  jest.advanceTimersByTime(60000);
+  expect(await crowd(3)).toEqual([3, 3, 3]);
+  const saved = [];
+  const queue = new (require("larder-cache").WriteBehind)(cache, (changes) => saved.push(...changes), { ttl: 60 });
+  await queue.write(1, 4).then(() => queue.flush());
+  expect(saved).toMatchObject([{ key: 1, value: 4 }]);
+});
 """
 COMPRESSION = """
 import json, sys, types, redis, larder_cache
@@ -28,6 +40,21 @@ assert cache.get_or_load("loaded", lambda _: text, ttl=600) == cache.get("loaded
 padded = types.SimpleNamespace(dumps=lambda value: json.dumps(value).encode().ljust(5000), loads=json.loads)
 larder_cache.Cache(client, "c", compress_above=100, codec=padded).set("number", 7, ttl=600, tags=["t"])
 assert client.strlen("c:number") < 1000
+"""
+FROZEN = """
+import asyncio, freezegun, time_machine
+from concurrent.futures import ThreadPoolExecutor
+from larder_cache import AsyncCache, Cache
+from larder_cache.testing import AsyncMemoryClient, MemoryClient
+async def crowd(cache, value):
+    return await asyncio.gather(*(cache.get_or_load(1, lambda _: asyncio.sleep(0, value), ttl=60) for _ in range(8)))
+for freeze, move in [(freezegun.freeze_time("2020-01-01"), "tick"), (time_machine.travel(1e9, tick=False), "shift")]:
+    with freeze as clock, ThreadPoolExecutor(8) as pool:
+        blocking, awaited = Cache(MemoryClient(), "c"), AsyncCache(AsyncMemoryClient(), "c")
+        for value, expected in [(1, 1), (2, 1), (3, 3)]:
+            assert set(pool.map(lambda _: blocking.get_or_load(1, lambda _: value, ttl=60), range(8))) == {expected}
+            assert set(asyncio.run(crowd(awaited, value))) == {expected}
+            getattr(clock, move)(30)
 """
 # As under `gunicorn --preload`, the caches exist before the threads are patched.
 LATE_PATCH = """
@@ -56,10 +83,10 @@ class Packages(unittest.TestCase):
             subprocess.run(["sh", "-ec", script], cwd=project, env=env, check=True, stdout=subprocess.DEVNULL)
             test_manual.run_examples(project / "venv/bin/python", project, env)
 
-    def test_the_extra_for_compression_and_a_preloaded_gevent_worker(self) -> None:
+    def test_compression_a_preloaded_gevent_worker_and_frozen_clocks(self) -> None:
         place, server = folder(), Server()
-        subprocess.run([sys.executable, "-m", "pip", "--quiet", "install", "--no-compile", "--target", place, f"{ROOT}/clients/python[lz4]", "gevent"], check=True)
-        for script in [COMPRESSION, LATE_PATCH]:
+        subprocess.run([sys.executable, "-m", "pip", "--quiet", "install", "--no-compile", "--target", place, f"{ROOT}/clients/python[lz4]", "gevent", "freezegun", "time-machine"], check=True)
+        for script in [COMPRESSION, LATE_PATCH, FROZEN]:
             subprocess.run([sys.executable, "-c", script, str(server.port), str(reserve_port())], env={"PYTHONPATH": str(place)}, check=True, timeout=PATIENCE)
         assert 0 < server.client.strlen("c:loaded") == server.client.strlen("c:set") < 1000
         worker("ioredis").open("c", server.port).hits("number", 7)

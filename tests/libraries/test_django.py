@@ -22,9 +22,9 @@ from django.contrib.sessions.backends.signed_cookies import SessionStore
 from django.core.cache import cache, caches
 from django.core.cache.backends.redis import RedisCache
 from django.core.cache.utils import make_template_fragment_key
-from django.core.exceptions import ImproperlyConfigured
+from django.core.exceptions import BadRequest, ImproperlyConfigured, PermissionDenied
 from django.db import connection, connections, transaction
-from django.http import HttpResponse
+from django.http import Http404, HttpResponse
 from django.middleware.csrf import get_token
 from django.template import engines
 from django.template.response import SimpleTemplateResponse
@@ -65,6 +65,7 @@ def setUpModule() -> None:
             "resting": {**backend, "LARDER": {"refresh_pause": 600}},
             "down": {**backend, "LOCATION": url(reserve_port()), "OPTIONS": {"IGNORE_EXCEPTIONS": True}},
             "valkey": {**backend, "LOCATION": url(server("valkey").port)},
+            "memory": {**backend, "BACKEND": "larder_cache.django_testing.LarderMemoryCache"},
             "local": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"},
         },
     )
@@ -253,6 +254,35 @@ class Pages(unittest.TestCase):
             with suppress(ZeroDivisionError):
                 get()
             assert not steps and {get(), get()} == {old}
+
+    def test_a_failed_view_serves_its_old_page_unless_it_refuses_the_request(self) -> None:
+        def fail(*_: Any) -> None:
+            if errors:
+                raise errors[0]
+
+        for error in [OSError, Http404, PermissionDenied, BadRequest]:
+            errors, get = [], page(fail, timeout=0.001, stale=600, cache="resting")
+            old = get()
+            time.sleep(0.002)
+            errors.append(error)
+            if error is OSError:
+                with self.assertLogs("larder_cache", "ERROR"):
+                    assert get() == old
+            for _ in range(2 * (error is not OSError)):
+                self.assertRaises(error, get)
+
+    def test_the_back_end_in_memory_answers_as_the_real_one(self) -> None:
+        def play(alias: str) -> list[object]:
+            it, (a, b, c), get = caches[alias], (next(names) for _ in range(3)), page(cache=alias, tags=["t"])
+            first, lock = get(), it.lock(c, timeout=600)
+            log = [get() == first, it.invalidate_tags_on_commit("t"), get() == first, it.add(a, 1, 600), it.add(a, 2), it.incr(a, 2), it.ttl(a) > 400]
+            log += [it.touch(a, None), it.ttl(a), it.get_or_set(b, lambda: it.has_key(b)), it.get_or_set(b, 1), it.delete(b), it.ttl(b), it.touch(b)]
+            log += [it.set_many({a: "x", b: None}), list(it.get_many([a, b, c]).values()), it.delete_on_commit(a), it.get(a, 0), it.delete_pattern(b)]
+            log += [lock.acquire(), it.lock(c).acquire(blocking=False), lock.extend(1), lock.release(), lock.locked(), it.set(a, 1), it.clear(), it.get(a)]
+            self.assertRaises(ValueError, it.incr, a)
+            return log
+
+        self.assertEqual(play("memory"), play("plain"))
 
     def test_a_page_whose_invalidation_has_failed_is_not_served(self) -> None:
         get = page(tags=["t"])
@@ -455,6 +485,17 @@ class Deletions(unittest.TestCase):
                 if fails:
                     raise KeyError
             assert one.get("k") is None
+
+    def test_a_transaction_does_not_read_what_others_cache_after_its_deletion(self) -> None:
+        key, rows = next(names), Cache(server().client, next(names))
+        with transaction.atomic():
+            cache.delete(key)
+            rows.invalidate_tags("t")
+            elsewhere(lambda: [cache.get_or_set(key, "old"), rows.get_or_load(key, lambda _: "old", ttl=600, tags=["t"])])
+            assert (cache.get(key), cache.get_or_set(key, "new"), rows.get_or_load(key, lambda _: "new", ttl=600)) == (None, "new", "new")
+            rows.write_through("written", lambda _: "uncommitted", ttl=600)
+            assert elsewhere(lambda: [cache.get(key), rows.get(key), rows.get("written")]) == ["old", "old", None]
+        assert cache.get_or_set(key, "new") == cache.get(key) == "new"
 
     def test_a_cache_repeats_its_invalidations_too(self) -> None:
         one = Cache(server().client, next(names))

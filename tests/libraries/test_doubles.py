@@ -36,6 +36,10 @@ def command(draw: random.Random, tokens: dict[str, list[str]]) -> list[object]:
         ["CACHE.SET", key, draw.randrange(100), *rest],
         ["CACHE.EXTEND", key, token, LONG],
         ["CACHE.RELEASE", key, token],
+        ["CACHE.GET", key, "LEASE", LONG, "FORCE"],
+        ["CACHE.PEEK", key, *draw.choice([[], ["DETAILS", "LZ4", "WITHTAGS"]])],
+        *[["CACHE.RESERVE", key, LONG]] * 2,
+        *[["CACHE.SET", key, draw.randrange(100), "TOKEN", token, *(["VERSION", draw.randrange(1, 5)] if token[0] >= "8" else []), *rest]] * 3,
         ["DEL", key],
         ["CACHE.INVALIDATE", *draw.choice([["TAGS", "t"], ["TAGS", "u", "TTL"], ["MATCH", draw.choice(PATTERNS)]])],
     ])
@@ -57,6 +61,9 @@ def play(ask: Callable[[list[str]], Any]) -> list[object]:
                 value = [value[0] > 0, *map(text, value[1:3]), *(sorted(map(text, tags)) for tags in value[3:])]
             tokens[words[1]] += [token] if token else []
             reply = [state, value, bool(token), len(lease)]
+        elif words[0] == "CACHE.RESERVE":
+            tokens[words[1]].append(text(reply))
+            reply = None
         # The count of deleted keys may include those that have just expired.
         log.append((words[:2], None if words[0] in ("DEL", "CACHE.INVALIDATE") else reply))
     return log

@@ -11,7 +11,7 @@ from stage import PATIENCE, ROOT, Server, folder
 
 PAGES = ["docs/apps/caching.md", "clients/python/README.md", "clients/node/README.md", "docs/apps/patterns.md"]
 # `check manual` plays the other blocks of these pages.
-FRAMEWORK_PAGES = ["docs/apps/django.md", "docs/apps/node.md", "docs/apps/caching.md"]
+FRAMEWORK_PAGES = ["docs/apps/django.md", "docs/apps/node.md", "docs/apps/caching.md", "docs/apps/fastapi.md"]
 USE_DJANGO = """
 from django.conf import settings
 from django.core.cache import cache
@@ -47,9 +47,9 @@ def run_examples(python, project, env=None):
                 continue
             server.client.flushall()
             assert "6379" in block or "MemoryClient" in block
-            (project / command[1]).write_text(block.replace("6379", str(server.port)) + USE_DJANGO * ("CACHES" in block))
+            (project / command[1]).write_text(re.sub("6379|5380", str(server.port), block) + USE_DJANGO * ("CACHES" in block))
             printed = subprocess.check_output(command, cwd=project, env=env, text=True, timeout=PATIENCE)
-            assert printed.splitlines() == re.findall(r"(?:#|//) (?:loads|a hit): (.*)", block), printed
+            assert printed.splitlines() == re.findall(r"(?:#|//) (?:loads|a hit|prints): (.*)", block), printed
 
 
 class Manual(unittest.TestCase):

@@ -83,7 +83,8 @@ class Values(unittest.TestCase):
         for loader in [cache.invalidate, str, str]:
             cache.get_or_load("k", loader, ttl=600)
         assert events == ["misses", "loads", "refused_stores", "misses", "loads", "hits"]
-        assert all(count == events.count(name) for name, count in cache.stats().items())
+        assert all(count == events.count(name) for name, count in cache.stats().items() if name != "load_seconds")
+        assert cache.stats()["load_seconds"] > 0
 
     def test_valkey_py_in_an_outage(self) -> None:
         address = {"host": "127.0.0.1", "port": reserve_port()}
@@ -116,5 +117,6 @@ class Values(unittest.TestCase):
 
     def test_node(self) -> None:
         env = {**os.environ, "PORT": str(server().port), "OWN_PORT": str(Server().port)}
-        run = subprocess.run(["node", HERE / "node_tests.js"], cwd=folder(), env=env, capture_output=True, text=True, timeout=PATIENCE, check=False)
-        assert run.returncode == 0, run.stdout + run.stderr
+        for file in ["node_tests.js", "node_writes.js"]:
+            run = subprocess.run(["node", HERE / file], cwd=folder(), env=env, capture_output=True, text=True, timeout=PATIENCE, check=False)
+            assert run.returncode == 0, run.stdout + run.stderr
