@@ -36,7 +36,7 @@ metrics.export(main.products, "product")
 with TestClient(main.app) as browser:
     assert browser.get("/products/7").status_code == 404
     assert browser.put("/products/7?price=1.104").json() == browser.get("/products/7").json() == {"id": 7, "price": "1.10"}
-[scope] = reader.get_metrics_data().resource_metrics[0].scope_metrics
+[scope] = [it for it in reader.get_metrics_data().resource_metrics[0].scope_metrics if it.scope.name == "larder_cache.product"]
 found = {it.name: it.data.data_points[0].value for it in scope.metrics}
 assert (found["cache.hits"], found["cache.loads"], found["cache.queued_invalidations"]) == (1, 1, 0) and found["cache.load_seconds"] > 0, found
 """
@@ -56,7 +56,7 @@ def setting():
 
 def writer(number, role, port, lease):
     env, database_port, _ = setting()
-    program = [sys.executable, HERE / "writer.py"] if number % 2 else ["node", HERE / "writer.cjs"]
+    program = [sys.executable, HERE / "writer.py"] if number % 2 else ["node", HERE / "writer.js"]
     return spawn([*program, role, port, database_port, role, lease], env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
 

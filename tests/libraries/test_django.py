@@ -251,7 +251,7 @@ class Pages(unittest.TestCase):
             get = page(lambda _, response, steps=steps: steps.pop()(response), timeout=0.001, stale=600, cache="resting")
             old = get()
             time.sleep(0.01)
-            with suppress(ZeroDivisionError):
+            with mock.patch("larder_cache._pages.log"):
                 get()
             assert not steps and {get(), get()} == {old}
 

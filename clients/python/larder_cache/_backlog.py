@@ -143,11 +143,10 @@ class Backlog:
         """A tag covers its whole scope."""
         hidden = self.hidden_here()
         for (kind, owner), items in hidden.groups.items() if hidden else ():
-            if kind == "keys":
-                times = [items[name]] if name in items else []
-            else:
-                times = [since for item, since in items.items() if (owner == scope if kind == "tags" else matching(item, [name]))]
-            if any(not self.writes.spares(name, since) for since in times):
+            if kind == "tags" and owner != scope:
+                continue
+            concerned: Iterable[str] = [name] if kind == "keys" else (it for it in items if kind == "tags" or matching(it, [name]))
+            if any(it in items and not self.writes.spares(name, items[it]) for it in concerned):
                 return True
         return False
 
