@@ -6,6 +6,7 @@ import subprocess
 import sys
 import tomllib
 import unittest
+from pathlib import Path
 
 from stage import HERE, ROOT, folder
 
@@ -26,26 +27,34 @@ def oldest_in_node():
     return {name: ".".join([*version.removeprefix(">=").split("."), "0", "0"][:3]) for name, version in declared.items()}
 
 
+def newest_python():
+    """The newest Django needs a newer Python than the package does. This looks on the PATH, and among the versions that pyenv has."""
+    folders = [*map(Path, os.get_exec_path()), *Path(sys.base_prefix).parent.glob("*/bin")]
+    found = [it for place in folders for it in place.glob("python3.[0-9][0-9]")]
+    usable = (it for it in sorted(found, key=lambda it: it.name, reverse=True) if not subprocess.run([it, "-c", "import ensurepip"], capture_output=True, check=False).returncode)
+    return next(usable, sys.executable)
+
+
 class Versions(unittest.TestCase):
-    def run_tests(self, python_packages, node_packages, *selection):
+    def run_tests(self, interpreter, python_packages, node_packages, *selection):
         place = folder()
-        subprocess.run([sys.executable, "-m", "venv", place], check=True)
+        subprocess.run([interpreter, "-m", "venv", place], check=True)
         python = place / "bin/python"
         subprocess.run([python, "-m", "pip", "--quiet", "install", "--no-compile", *python_packages, *OTHERS], check=True)
         subprocess.run(["npm", "install", "--silent", "--prefix", place, *node_packages, "redis-client-6@npm:@redis/client@6"], check=True)
         frozen = subprocess.check_output([python, "-m", "pip", "freeze"], text=True).split()
         manifests = (json.loads((place / "node_modules" / it / "package.json").read_text()) for it in ["ioredis", "redis"])
-        print(*(it for it in frozen if it.partition("==")[0].lower() in oldest_in_python()), *(f"{it['name']}@{it['version']}" for it in manifests))
+        print(Path(interpreter).name, *(it for it in frozen if it.partition("==")[0].lower() in oldest_in_python()), *(f"{it['name']}@{it['version']}" for it in manifests))
         env = {**os.environ, "NODE_PATH": str(place / "node_modules")}
         run = subprocess.run([python, "-m", "unittest", *selection], cwd=HERE, env=env, capture_output=True, text=True, check=False)
         assert run.returncode == 0, run.stderr[-10_000:]
 
     def test_the_oldest(self):
         python = [f"{name}=={version}" for name, version in oldest_in_python().items()]
-        self.run_tests(python, [f"{name}@{version}" for name, version in oldest_in_node().items()], "discover", "--pattern", "test_*.py")
+        self.run_tests(sys.executable, python, [f"{name}@{version}" for name, version in oldest_in_node().items()], "discover", "--pattern", "test_*.py")
 
     def test_the_newest(self):
-        self.run_tests(oldest_in_python(), oldest_in_node(), "discover", "--pattern", "test_*.py")
+        self.run_tests(newest_python(), list(oldest_in_python()), list(oldest_in_node()), "discover", "--pattern", "test_*.py")
 
     def test_iovalkey_in_the_place_of_ioredis(self):
-        self.run_tests(oldest_in_python(), ["ioredis@npm:iovalkey", "redis"], *ON_IOVALKEY)
+        self.run_tests(sys.executable, list(oldest_in_python()), ["ioredis@npm:iovalkey", "redis"], *ON_IOVALKEY)
