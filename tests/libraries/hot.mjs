@@ -9,7 +9,7 @@ const [url] = urls;
 const library = createRequire(import.meta.url)(kind === "ioredis" ? kind : "redis-client-6");
 const { username, password } = new URL(url);
 let client;
-if (kind === "ioredis") client = mode === "cluster" ? new library.Cluster(urls, { redisOptions: { username, password, socketTimeout: 5000 } }) : new library.Redis(url, { socketTimeout: 5000 });
+if (kind === "ioredis") client = mode === "cluster" ? new library.Cluster(urls, { redisOptions: { username, password, socketTimeout: 5000 } }) : new library(url, { socketTimeout: 5000 });
 else client = mode === "cluster" ? library.createCluster({ rootNodes: urls.map((it) => ({ url: it })), defaults: { username, password } }) : library.createClient({ url });
 client.on("error", () => {});
 if (kind !== "ioredis") await client.connect();

@@ -17,7 +17,7 @@ async function connect(port, mode, options) {
   if (kind === "ioredis") {
     const target = mode === "sentinel" ? { sentinels: [address], name: "mymaster" } : address;
     const redisOptions = { socketTimeout: 120_000 };
-    const client = mode === "cluster" ? new library.Cluster([address], { slotsRefreshTimeout: 120_000, redisOptions, ...options }) : new library.Redis({ ...target, ...redisOptions, ...options });
+    const client = mode === "cluster" ? new library.Cluster([address], { slotsRefreshTimeout: 120_000, redisOptions, ...options }) : new library({ ...target, ...redisOptions, ...options });
     return client.on("error", () => {});
   }
   let client;
