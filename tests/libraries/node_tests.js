@@ -353,7 +353,7 @@ test("a deadline aborts a load, and maxLoadTime a refresh", async () => {
 test("a frozen server holds no call for long, and a client without a timeout is reported once", async (context) => {
   const frozen = require("node:net").createServer().unref();
   await new Promise((resolve) => frozen.listen(0, "127.0.0.1", resolve));
-  const [warnings, careless] = [[], new Redis(frozen.address().port, "127.0.0.1", { enableReadyCheck: false, disableClientInfo: true })];
+  const [warnings, careless] = [[], new Redis(frozen.address().port, "127.0.0.1", { enableReadyCheck: false, disableClientInfo: true, protocol: 2 })];
   context.after(() => careless.disconnect());
   await until(() => careless.status === "ready");
   const cache = new Cache(careless, "frozen", { timeout: 600, requestTimeout: 0.01, onWarning: (text) => warnings.push(text) });

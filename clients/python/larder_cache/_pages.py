@@ -20,7 +20,7 @@ from django.http import Http404
 from django.http.multipartparser import MultiPartParserError
 from django.middleware.cache import CacheMiddleware
 from django.utils import timezone, translation
-from django.utils.cache import patch_cache_control, patch_vary_headers
+from django.utils.cache import has_vary_header, patch_cache_control, patch_vary_headers
 from django.views.decorators.cache import cache_page as plain_cache_page
 
 from ._inputs import AUTHORIZATION, NOBODY, USER, Inputs
@@ -73,6 +73,9 @@ class Verdict(CacheMiddleware):
             self.ttl = timeout
 
     def _should_update_cache(self, request: Any, response: Any) -> bool:
+        # The first releases of Django 5.2 would store such a response.
+        if has_vary_header(response, "*"):
+            return False
         # The middleware that adds cookies for these runs only after a view's decorators.
         session, messages = getattr(request, "session", None), getattr(request, "_messages", None)
         has_messages = getattr(messages, "added_new", False) or getattr(messages, "used", False) and len(messages or ())
