@@ -104,7 +104,11 @@ pub const COMMANDS: &[Command] = &[
         since: "0.1.0",
         summary: "Caches a value, unless the lease under which it was loaded has ended.",
         usage: "key value TTL milliseconds [TOKEN token] [VERSION number] [STALE milliseconds] [JITTER percent] [ABSENT] [TAGS count tag [tag ...]]",
-        ..Command::data(Group::String, set, Rules::LEASE.stands_for(&["set"]))
+        ..Command::data(
+            Group::String,
+            set,
+            Rules::LEASE.invalidates(Invalidates::AfterWriteThrough).stands_for(&["set"]),
+        )
     },
 ];
 
@@ -428,6 +432,11 @@ fn wait(ctx: &mut Context<'_>, args: Args<'_>, options: &GetOptions, head: &Head
         group: None,
         starts_over: true,
     })
+}
+
+/// Whether a CACHE.SET follows a write to the database, and not a load.
+pub fn ends_write_through(args: Args<'_>) -> bool {
+    SetOptions::parse(args).is_ok_and(|options| options.token.is_some_and(Token::is_reservation))
 }
 
 fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {

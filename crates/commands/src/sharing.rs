@@ -37,6 +37,8 @@ pub enum Invalidates {
     Always,
     /// If it has removed the key here, in whatever way.
     IfRemoved,
+    /// Always if it [ends a write-through](crate::cache::ends_write_through), and otherwise if it has removed the key.
+    AfterWriteThrough,
     /// The command removes a key only if it holds nothing but a lease, and a failed load says nothing about other regions.
     Never,
 }

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 
 use larder_commands::rules::Special;
 use larder_commands::sharing::{Invalidates, Rule};
-use larder_commands::{Access, CommandError, Context, Handler, Outcome, dump, regions};
+use larder_commands::{Access, CommandError, Context, Handler, Outcome, cache, dump, regions};
 use larder_regions::{Kind, Malformed, Mode, Placeholder, State};
 use larder_store::{DbIndex, ExpiryMode, Impact, RecordRef, View};
 use smallvec::SmallVec;
@@ -73,7 +73,13 @@ pub fn run(
     let (settings, command) = (&*engine.regions.settings, request.entry.command);
     rules::check_databases(settings, context.keys.db(), request)?;
     let (mut shared, mut invalidated, mut has_others) = (Keys::new(), Keys::new(), false);
-    let invalidates = command.rules.invalidates;
+    let invalidates = match command.rules.invalidates {
+        Invalidates::AfterWriteThrough if cache::ends_write_through(request.args) => {
+            Invalidates::Always
+        }
+        Invalidates::AfterWriteThrough => Invalidates::IfRemoved,
+        fixed => fixed,
+    };
     for key in request.keys.iter().filter(|key| key.access.has(Access::WRITE)) {
         let mode = settings.mode_of(key.name).filter(|_| context.keys.db() == DbIndex(0));
         has_others |= mode != Some(Mode::Shared);

@@ -48,6 +48,22 @@ fn only_deletions_of_the_agreed_keys_travel() {
 
 #[test]
 #[ignore = "needs several servers"]
+fn a_write_through_travels_and_a_load_does_not() {
+    let (a, b) = pair(PREFIX);
+    b.ask("CACHE.SET c:loaded old TTL 600000");
+    b.ask("CACHE.SET c:written old TTL 600000");
+    let load = a.server.ask("CACHE.GET c:loaded")[2].text();
+    let write = a.server.ask("CACHE.RESERVE c:written 600000").text();
+    assert_eq!(a.ask(&format!("CACHE.SET c:loaded new TTL 600000 TOKEN {load}")), "1");
+    assert_eq!(a.ask(&format!("CACHE.SET c:written new TTL 600000 TOKEN {write}")), "1");
+    b.until("EXISTS c:written", "0");
+    settle(&[&a, &b]);
+    assert_eq!(a.ask("CACHE.PEEK c:written"), "hit new nil");
+    assert_eq!(b.ask("CACHE.PEEK c:loaded"), "hit old nil");
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn a_memcached_delete_travels_and_ends_a_lease() {
     let port = free_port();
     let (a, b) = (Site::start(&["--memcached-port", &port.to_string()]), Site::start(&[]));
