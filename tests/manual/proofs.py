@@ -239,8 +239,8 @@ def stopped_sentinel(stage: Stage, _block: Block) -> None:
     # host.sh holds the lock until the node has exited.
     stage.run("kill $(cat 10.0.0.1.pid); rm 10.0.0.1.pid; flock 10.0.0.1.log.lock true")
     eventually(partial(_primary, stage, [2, 3]))
-    environment = {name: stage.variable(name) for name in ("LARDER_URL", "LARDER_CA")}
-    with mock.patch.dict(os.environ, environment), mock.patch("redis.retry.sleep") as backoff:
+    environment = {"LARDER_URL": stage.variable("LARDER_URL")}
+    with mock.patch.dict(os.environ, environment), mock.patch("redis.retry.sleep") as backoff, contextlib.chdir(stage.home):
         runpy.run_path(str(stage.home / "sentinel_client.py"))
     assert not backoff.called, "the client waits for a stopped node"
 
