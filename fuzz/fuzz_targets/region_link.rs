@@ -3,7 +3,7 @@
 #![no_main]
 
 use larder_regions::link::{Frames, Message};
-use larder_regions::{Announcement, MarksUpdate, Settings, State};
+use larder_regions::{MarksUpdate, Settings, State};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
@@ -18,9 +18,6 @@ fuzz_target!(|data: &[u8]| {
     }
     if let Ok(settings) = String::from_utf8_lossy(data).parse::<Settings>() {
         assert_eq!(settings.to_string().parse(), Ok(settings));
-    }
-    if let Ok(announcement) = String::from_utf8_lossy(data).parse::<Announcement>() {
-        assert_eq!(announcement.to_string().parse(), Ok(announcement));
     }
 });
 

@@ -17,7 +17,6 @@ def regions() -> tuple[Server, Server]:
     members = [f"eu=127.0.0.1:{eu.port}", f"us=127.0.0.1:{us.port}"]
     command = [os.environ["LARDER"], "geo", "create", "--invalidate", "", "--shared", "shared", "--shared", "shop:1:session", *members, "--yes"]
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
-    until(lambda: all(it.client.info("regions")["region_rules"] == 3 for it in (eu, us)))
     return eu, us
 
 

@@ -354,8 +354,6 @@ fn table(status: &Status) -> String {
         let unasked =
             || format!("Region {} was not asked. Add its profile with --profile.", region.name);
         lines.extend(region.is_unasked.then(unasked));
-        let waiting = |reason| format!("For newer rules, {} waits for {reason}.", region.name);
-        lines.extend(region.rules_wait_for.as_ref().map(waiting));
         lines.extend(region.full.iter().map(|address| {
             format!(
                 "Primary {address} of {} has reached maxmemory and refuses writes.",

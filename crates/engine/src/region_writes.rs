@@ -105,7 +105,7 @@ pub fn run(
     let outcome = if shared.is_empty() {
         run_plainly(engine, context, request, handler)?
     } else {
-        let rule = rules::rule_of(settings, &mut context.keys, request)?;
+        let rule = rules::rule_of(&mut context.keys, request)?;
         let hidden = find_hidden(&mut context.keys, rule, &shared);
         let mut write = Write { engine, unit, request, handler, has_others, hidden };
         record_expired(engine, &mut context.keys, write.unit.as_deref_mut());

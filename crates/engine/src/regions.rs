@@ -14,7 +14,7 @@ use larder_base::{AtomicSlotSet, Slot};
 use larder_protocol::encode::encode_command;
 use larder_regions::link::CLOCK_OFFSET_MS_MAX;
 use larder_regions::{
-    Clock, Head, Invalidations, Mark, Marks, MarksUpdate, Mode, Reading, Recall, Rules, Settings,
+    Clock, Head, Invalidations, Mark, Marks, MarksUpdate, Mode, Reading, Recall, Settings,
     Slots, Stamp, State, SteadyTime, Writer,
 };
 use larder_store::{DbIndex, View};
@@ -138,8 +138,7 @@ impl Regions {
         if self.marks().runs().any(|(_, mark)| self.writer(mark).is_complete) {
             self.cuts.store(0, Ordering::Relaxed);
         }
-        if self.settings.rules >= Rules::Third
-            && self.cuts.fetch_add(1, Ordering::Relaxed) < CUTS_MAX
+        if self.cuts.fetch_add(1, Ordering::Relaxed) < CUTS_MAX
         {
             self.begin_shares(now);
         }
@@ -155,7 +154,7 @@ impl Regions {
     /// ended its links from the earlier run, and has compared the slot.
     pub fn writer(&self, mark: Mark) -> Writer {
         let is_complete = mark.settled.0 > self.run_began.load(Ordering::Acquire);
-        Writer { rules: self.settings.rules, run: self.run.load(Ordering::Acquire), is_complete }
+        Writer { run: self.run.load(Ordering::Acquire), is_complete }
     }
 
     /// What this server knows about the writes that a slot with these marks has held.
@@ -168,8 +167,7 @@ impl Regions {
     pub(crate) fn exposed(&self, store: &larder_store::Settings, key: &[u8], head: &Head) -> Stamp {
         let is_needed = head.top != Stamp::NONE
             && head.due_at().is_none()
-            && store.eviction.is_some_and(|eviction| eviction.volatile_only)
-            && self.settings.rules >= Rules::Third;
+            && store.eviction.is_some_and(|eviction| eviction.volatile_only);
         match is_needed {
             true => self.recall(self.mark(Slot::of_key(key).get())).exposed(head),
             false => Stamp::NONE,

@@ -20,7 +20,7 @@ pub use bytes::Malformed;
 pub use invalidations::{Invalidations, Selector};
 pub use marks::{Evicted, Mark, Marks};
 pub use marks_update::MarksUpdate;
-pub use rules::{Announcement, Rules};
+pub use rules::{RULES_QUESTION, RULES_VERSION, announcement};
 pub use settings::{InvalidSettings, Member, Mode, Origin, Prefix, REGIONS_MAX, Settings};
 pub use slot_map::{SlotMap, Slots};
 pub use stamp::{Clock, RegionId, Stamp};

@@ -4,17 +4,16 @@
 use std::fmt::{self, Write};
 use std::str::FromStr;
 
-use crate::rules::Rules;
 use crate::stamp::RegionId;
 
 /// The most regions in one group.
 pub const REGIONS_MAX: usize = 5;
 const PREFIXES_MAX: usize = 256;
 const HEADER: &str = "larder-regions 1";
-/// An older release refuses settings with such a line and quotes it, so the line names the cure.
+/// Stored settings have one of these lines or none, and all open with the third rules. The line of those is always written.
 const SECOND_RULES: &str = "rules 2 (needs Larder 0.2.0 or later)";
 const THIRD_RULES: &str = "rules 3 (needs Larder 0.6.0 or later)";
-/// Precedes `local` and `former` lines. A group that uses neither can still return to an older release.
+/// Precedes `local` and `former` lines.
 const NEW_PREFIXES: &str = "prefixes 2 (needs Larder 0.7.0 or later)";
 const FORMER: &str = "former";
 
@@ -75,8 +74,6 @@ pub struct Settings {
     /// The earlier prefixes while a change is under way, and else none. Regions send by the new prefixes and receive by both, so
     /// the invalidations that were on their way still arrive.
     pub former: Vec<Prefix>,
-    /// The merge rules in force. The servers raise them by themselves, without a new epoch.
-    pub rules: Rules,
 }
 
 /// The group that some data comes from, and the epoch of its settings then.
@@ -111,8 +108,6 @@ impl fmt::Display for Origin {
 pub struct InvalidSettings(String);
 
 impl Settings {
-    /// The first release that knows `local` prefixes, changes of prefixes, and joins with keys.
-    pub const NEW_PREFIXES_SINCE: &str = "0.7.0";
 
     /// Begins a line of regions.conf that holds a region's name and the address of one of its servers.
     pub const SEEN: &str = "seen ";
@@ -138,7 +133,7 @@ impl Settings {
     /// The settings of a server that leaves its region, while the region stays in the group.
     #[must_use]
     pub fn left(&self) -> Settings {
-        Settings { members: Vec::new(), former: Vec::new(), rules: Rules::First, ..self.clone() }
+        Settings { members: Vec::new(), former: Vec::new(), ..self.clone() }
     }
 
     /// The origin of data that is written under these settings.
@@ -162,12 +157,9 @@ impl Settings {
         self.own().map_or(0, |own| self.group ^ (own.joined << 3 | u64::from(own.id.get())))
     }
 
-    /// These settings as the successor of `old`. Within one membership, the rules never go back.
-    #[must_use]
-    pub fn with_rules_of(&self, old: &Settings) -> Settings {
-        let is_same_member = self.own().is_some() && self.identity() == old.identity();
-        let rules = if is_same_member { self.rules.max(old.rules) } else { self.rules };
-        Settings { rules, ..self.clone() }
+    /// The text for `REGION SETTINGS`. It lacks the rules, which are not the operator's to set.
+    pub fn without_rules(&self) -> String {
+        self.to_string().replacen(&format!("{THIRD_RULES}\n"), "", 1)
     }
 
     /// How a key of database 0 travels; `None` if it stays local.
@@ -196,11 +188,6 @@ impl Settings {
     /// Whether a change of prefixes is under way.
     pub fn is_changing(&self) -> bool {
         !self.former.is_empty()
-    }
-
-    /// Whether only [`Settings::NEW_PREFIXES_SINCE`] and later releases can read these settings.
-    pub fn has_new_prefixes(&self) -> bool {
-        self.is_changing() || self.prefixes.iter().any(|row| row.1 == Mode::Local)
     }
 
     /// Refuses other prefixes under which any key would become or cease to be shared. Such a key would lack its stamps, or leave
@@ -271,9 +258,7 @@ impl Settings {
 
     fn read_line(&mut self, line: &str) -> Option<()> {
         match *line.split(' ').collect::<Vec<_>>() {
-            _ if line == SECOND_RULES => self.rules = Rules::Second,
-            _ if line == THIRD_RULES => self.rules = Rules::Third,
-            _ if line == NEW_PREFIXES => {}
+            _ if [SECOND_RULES, THIRD_RULES, NEW_PREFIXES].contains(&line) => {}
             ["group", number] => self.group = u64::from_str_radix(number, 16).ok()?,
             ["epoch", number] => self.epoch = number.parse().ok()?,
             ["self", name] => name.clone_into(&mut self.own_name),
@@ -294,16 +279,11 @@ impl Settings {
 impl fmt::Display for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Settings { group, epoch, own_name, .. } = self;
-        writeln!(f, "{HEADER}\ngroup {group:016x}\nepoch {epoch}\nself {own_name}")?;
-        match self.rules {
-            Rules::First => {}
-            Rules::Second => writeln!(f, "{SECOND_RULES}")?,
-            Rules::Third => writeln!(f, "{THIRD_RULES}")?,
-        }
+        writeln!(f, "{HEADER}\ngroup {group:016x}\nepoch {epoch}\nself {own_name}\n{THIRD_RULES}")?;
         for Member { name, id, joined, addresses } in &self.members {
             writeln!(f, "region {name} {} {joined} {}", id.get(), addresses.join(","))?;
         }
-        if self.has_new_prefixes() {
+        if self.is_changing() || self.prefixes.iter().any(|row| row.1 == Mode::Local) {
             writeln!(f, "{NEW_PREFIXES}")?;
         }
         let line = |(prefix, mode): &Prefix| format!("{} {}", mode.name(), pattern(prefix));
@@ -383,9 +363,11 @@ mod tests {
     const SAMPLE: &str = include_str!("../tests/data/regions-1.conf");
 
     #[test]
-    fn the_sample_file_is_read_and_written_unchanged() {
+    fn the_sample_file_opens_with_the_third_rules() {
         let settings: Settings = SAMPLE.parse().unwrap();
-        assert_eq!(settings.to_string(), SAMPLE);
+        assert_eq!(settings.without_rules(), SAMPLE);
+        let second: Settings = format!("{SAMPLE}{SECOND_RULES}").parse().unwrap();
+        assert!(second == settings && second.to_string().contains(THIRD_RULES));
         assert_eq!(settings.peers().map(|peer| &*peer.name).collect::<Vec<_>>(), ["us"]);
         assert_eq!(settings.mode_of(b"a b%:1"), Some(Mode::Invalidate));
         assert_eq!(settings.mode_of(b"page:count:1"), Some(Mode::Shared));
@@ -432,12 +414,12 @@ mod tests {
     }
 
     #[test]
-    fn a_local_prefix_overrides_a_shorter_one_and_names_its_release() {
+    fn a_local_prefix_overrides_a_shorter_one() {
         let settings: Settings = format!("{SAMPLE}local page:lock:*").parse().unwrap();
         assert_eq!(settings.mode_of(b"page:lock:1"), None);
         assert_eq!(settings.mode_of(b"page:1"), Some(Mode::Invalidate));
         assert!(!settings.may_have(Mode::Invalidate, b"page:lock:"));
-        assert!(settings.to_string().contains(Settings::NEW_PREFIXES_SINCE));
+        assert!(settings.to_string().contains(NEW_PREFIXES));
     }
 
     #[test]

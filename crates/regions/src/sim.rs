@@ -11,7 +11,7 @@ mod workload;
 mod world;
 
 use self::world::World;
-use crate::Rules;
+use crate::rules::Rules;
 use crate::variant::{BROKEN, Variant};
 
 /// The servers switch to newer rules one by one.
@@ -48,7 +48,8 @@ fn regions_converge_under_random_faults() {
         Some(seed) => seed..seed + 1,
         None => 0..number_from("LARDER_SIM_SEEDS").unwrap_or(60),
     };
-    let runs = seeds.flat_map(|seed| Rules::ALL.map(|rules| (seed, rules)));
+    let all = [Rules::First, Rules::Second, Rules::Third];
+    let runs = seeds.flat_map(|seed| all.map(|rules| (seed, rules)));
     let failed: Vec<_> =
         runs.filter_map(|run| Some((run, play(run.0, run.1).err()?))).take(5).collect();
     assert!(failed.is_empty(), "{failed:#?}");

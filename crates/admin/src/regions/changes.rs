@@ -8,12 +8,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant, SystemTime};
 
 use larder_base::modules::VALUE_TYPES;
-use larder_regions::{Member, Mode, RegionId, Rules, Settings};
+use larder_regions::{Member, Mode, RegionId, Settings};
 
 use self::joining::KeyPlan;
 pub use self::joining::{Joining, SharedKeys};
 use super::{
-    NamedRegion, OldNode, Primary, Servers, Status, addresses_of, group_at, known_addresses,
+    NamedRegion, Primary, Servers, Status, addresses_of, group_at, known_addresses,
     member_servers, servers,
 };
 use crate::backup::counted;
@@ -24,9 +24,6 @@ use crate::{Address, Pool, module_types};
 const POLL: Duration = Duration::from_millis(100);
 /// A link that is down for this long at the end of a command will not come up by itself.
 const DOWN_MAX: Duration = Duration::from_secs(15);
-
-/// How long a command waits for the newest merge rules once the links are up.
-const RULES_MAX: Duration = Duration::from_secs(3);
 
 /// One run of a command.
 pub struct Operation<'a> {
@@ -56,7 +53,6 @@ struct Found {
     primaries: Vec<Primary>,
     /// A warning for each primary that is down, and so keeps its settings.
     passed_over: Vec<String>,
-    old_nodes: Vec<OldNode>,
     keys: KeyPlan,
 }
 
@@ -73,13 +69,12 @@ impl Found {
                 missing.failure
             )
         });
-        let (passed_over, old_nodes) = (passed_over.collect(), servers.old_nodes.clone());
+        let passed_over = passed_over.collect();
         let primaries = servers.require(|missing| missing.owns_slots || missing.is_running)?;
         Ok(Found {
             name: name.to_owned(),
             primaries,
             passed_over,
-            old_nodes,
             keys: KeyPlan::default(),
         })
     }
@@ -113,8 +108,7 @@ impl Found {
             }
         };
         primaries.retain(|it| it.settings.group == group.group && it.settings.own_name == name);
-        let (old_nodes, keys) = Default::default();
-        Ok(Found { name: name.to_owned(), primaries, passed_over, old_nodes, keys })
+        Ok(Found { name: name.to_owned(), primaries, passed_over, keys: KeyPlan::default() })
     }
 
     /// Refuses a server that may be a copy: it would get the change in place of the real region.
@@ -192,7 +186,6 @@ impl Operation<'_> {
                     .to_owned(),
             );
         }
-        prefixes::require_readers(&group, &found)?;
         let outcome = self.apply(&group, &found, warnings)?;
         self.finish(outcome, seed, &group, &found)
     }
@@ -278,7 +271,6 @@ impl Operation<'_> {
         if joining.drops_everywhere {
             Operation::distrust_all(&mut group, &found)?;
         }
-        prefixes::require_readers(&group, &found)?;
         if found.iter().any(Found::is_joining) {
             self.check_documents(&found, &group)?;
         }
@@ -453,9 +445,7 @@ impl Operation<'_> {
             for primary in primaries {
                 let address = &primary.address;
                 if let Some(shared) = join.filter(|_| primary.is_joining()) {
-                    // Under the first rules, a joining region would refuse tags until its first link is up.
-                    let rules = rules_in_force(group, found);
-                    self.send_join(address, &Settings { rules, ..settings.clone() }, shared)?;
+                    self.send_join(address, settings, shared)?;
                 } else {
                     self.pool.call(address, &["REGION", "CONFIGURE", &settings.to_string()])?;
                 }
@@ -486,17 +476,11 @@ impl Operation<'_> {
 
     fn wait_for_links(&mut self, seed: &Address) -> Result<(), Failure> {
         let (mut progressed, mut last) = (Instant::now(), (String::new(), 0));
-        let (mut up_since, mut slots_left) = (None, 0);
+        let mut slots_left = 0;
         loop {
             let status = Status::of(&mut self.pool, seed)?;
-            // The first writes to a new group should already follow the newest rules, unless old servers hold those up.
-            let has_rules = status.regions.iter().all(|region| region.rules_wait_for.is_none());
             if status.state() == "up" {
-                if has_rules || up_since.get_or_insert_with(Instant::now).elapsed() > RULES_MAX {
-                    return Ok(());
-                }
-                std::thread::sleep(POLL);
-                continue;
+                return Ok(());
             }
             let (problems, is_down) = (status.problems(), status.state() == "down");
             let now = (problems.concat(), status.regions.iter().map(|it| it.keys).sum());
@@ -523,14 +507,6 @@ impl Operation<'_> {
 
 fn all_settings(found: &[Found]) -> impl Iterator<Item = &Settings> {
     found.iter().flat_map(|region| &region.primaries).map(|primary| &primary.settings)
-}
-
-/// The newest merge rules that a member has started.
-fn rules_in_force(group: &Settings, found: &[Found]) -> Rules {
-    let primaries = found.iter().flat_map(|region| &region.primaries);
-    let members = primaries.filter(|it| it.settings.group == group.group);
-    let number = members.filter_map(|it| it.info.number("region_rules")).max().unwrap_or(0);
-    Rules::ALL.into_iter().rfind(|rules| u64::from(rules.number()) <= number).unwrap_or_default()
 }
 
 fn newest_epoch(found: &[Found]) -> u64 {

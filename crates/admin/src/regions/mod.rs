@@ -5,7 +5,6 @@ mod changes;
 mod expected;
 mod status;
 
-use std::fmt;
 use std::str::FromStr;
 
 use larder_cluster::layout::Health;
@@ -72,39 +71,6 @@ struct Servers {
     missing: Vec<Missing>,
     /// False for a cluster node that is on its own.
     has_slots: bool,
-    old_nodes: Vec<OldNode>,
-}
-
-/// A primary or a replica that may run a release before [`Settings::NEW_PREFIXES_SINCE`].
-#[derive(Clone)]
-struct OldNode {
-    address: Address,
-    /// `None` if it does not answer.
-    product: Option<String>,
-}
-
-impl OldNode {
-    fn of(address: &Address, info: Option<&Info>) -> Option<OldNode> {
-        let is_old = |info: &Info| {
-            (5..=6).any(|minor| info.text("larder_version").starts_with(&format!("0.{minor}.")))
-        };
-        let node = || OldNode { address: address.clone(), product: info.map(Info::product) };
-        info.is_none_or(is_old).then(node)
-    }
-
-    /// Whether it has said so itself.
-    fn is_known(&self) -> bool {
-        self.product.is_some()
-    }
-}
-
-impl fmt::Display for OldNode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.product {
-            Some(product) => write!(f, "{} runs {product}", self.address),
-            None => write!(f, "{} does not answer", self.address),
-        }
-    }
 }
 
 /// A server that did not answer.
@@ -174,7 +140,6 @@ fn servers_at(pool: &mut Pool, seed: &Address) -> Result<Servers, Failure> {
     for node in &survey.layout.nodes {
         let address = node.address.clone();
         window::require(&address, survey.info(node.id).map_or("", |it| it.text("larder_version")))?;
-        servers.old_nodes.extend(OldNode::of(&address, survey.info(node.id)));
         match survey.info(node.id) {
             Some(info) if info.text("regions_enabled").is_empty() => {
                 let failure =

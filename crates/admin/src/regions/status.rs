@@ -45,8 +45,6 @@ pub struct RegionStatus {
     pub tombstones: u64,
     /// The oldest version of the merge rules that one of its primaries uses.
     pub rules: Option<u64>,
-    /// Why newer rules have not started.
-    pub rules_wait_for: Option<String>,
     /// Its links to the other regions.
     pub links: Vec<LinkStatus>,
 }
@@ -151,8 +149,6 @@ impl RegionStatus {
         let members =
             || primaries.iter().filter(|it| it.settings.own().is_some()).map(|it| &it.info);
         self.rules = members().filter_map(|info| info.number("region_rules")).min();
-        let mut obstacles = members().map(|info| info.text("region_rules_wait_for"));
-        self.rules_wait_for = obstacles.find(|text| !text.is_empty()).map(str::to_owned);
         self.links = links_of(primaries.iter().map(|primary| &primary.info));
     }
 }

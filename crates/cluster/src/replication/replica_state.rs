@@ -15,10 +15,6 @@ pub struct Capabilities {
     pub eof: bool,
     /// It understands `+CONTINUE <id>`.
     pub psync2: bool,
-    /// It knows the third merge rules of regions.
-    pub third_region_rules: bool,
-    /// It knows `local` prefixes of regions, and changes of prefixes.
-    pub new_region_prefixes: bool,
     /// It is a Larder whose options forbid its promotion.
     pub is_never_promoted: bool,
 }
@@ -200,10 +196,6 @@ impl ReplicaState {
             }
             b"capa" if value.eq_ignore_ascii_case(b"eof") => self.capabilities.eof = true,
             b"capa" if value.eq_ignore_ascii_case(b"psync2") => self.capabilities.psync2 = true,
-            b"capa" if value == b"region-rules-3" => self.capabilities.third_region_rules = true,
-            b"capa" if value == b"region-prefixes-2" => {
-                self.capabilities.new_region_prefixes = true
-            }
             b"capa" if value == b"never-promoted" => self.capabilities.is_never_promoted = true,
             b"capa" => {}
             b"version" => {

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use larder_base::Slot;
 use larder_base::number::parse_f64;
 use larder_commands::{Args, Context, hyperloglog};
-use larder_regions::{Cell, Cells, Head, Kind, Malformed, Mode, Role, Rules, Stamp, State, Writer};
+use larder_regions::{Cell, Cells, Head, Kind, Malformed, Mode, Role, Stamp, State, Writer};
 use larder_store::{Deadline, Text, View};
 use smallvec::SmallVec;
 
@@ -231,7 +231,6 @@ impl<'r> SharedWrite<'r> {
         let written = |kind: Kind, name: &[u8]| {
             (name.to_vec(), record.and_then(|record| values::of(record, kind, name, now)))
         };
-        let is_third = writer.rules >= Rules::Third;
         let delta = match (self.rule, self.counted()) {
             (Rule::Members { kind, names, is_unconditional }, _) => {
                 let mut old = before.values.into_iter();
@@ -268,18 +267,12 @@ impl<'r> SharedWrite<'r> {
                 }
             }
             (Rule::Edit { .. }, _) => return edit(keys, key, stamp, head, &before),
-            (Rule::Pop(_), _) if is_third => State::removing_seen(stamp, head, before.cells),
-            (Rule::Pop(kind), _) => {
-                State::writing(stamp, kind, before.cells.into_keys().map(|name| (name, None)))
-            }
+            (Rule::Pop(_), _) => State::removing_seen(stamp, head, before.cells),
             (Rule::Count(_), Some((kind, name))) => {
                 let cell = written(kind, name);
                 let new = cell.1.as_deref().unwrap_or_default();
-                match State::incrementing(stamp, writer, kind, name, before.cell, new) {
-                    Some(delta) => delta,
-                    None if is_third || kind == Kind::Hash => State::writing(stamp, kind, [cell]),
-                    None => replacement(keys, key, stamp),
-                }
+                let delta = State::incrementing(stamp, writer, kind, name, before.cell, new);
+                delta.unwrap_or_else(|| State::writing(stamp, kind, [cell]))
             }
             (Rule::Score(at), Some((kind, name))) => {
                 let step = parse_f64(self.args.at(at));
@@ -293,10 +286,6 @@ impl<'r> SharedWrite<'r> {
                 let new = written(Kind::String, b"").1;
                 let raised = raised_registers(old.as_deref(), new.as_deref());
                 match raised.map(|it| State::raising(stamp, writer, before.cell, it.into_iter())) {
-                    // The change of the type kills the string's expiry time, unless the delta carries it.
-                    Some(delta) if is_new && before.existed && !is_third => {
-                        delta.dated(head.due_at())
-                    }
                     Some(delta) => delta,
                     None => replacement(keys, key, stamp),
                 }

@@ -4,8 +4,8 @@ use larder_commands::rules::Touches;
 pub use larder_commands::sharing::Rule;
 use larder_commands::sharing::{FIELD_TTLS, LISTS_AND_STREAMS, Shared};
 use larder_commands::{Args, CommandError, json};
-use larder_regions::{Mode, Rules, Settings};
-use larder_store::{DbIndex, Kind, RecordRef, View};
+use larder_regions::{Mode, Settings};
+use larder_store::{DbIndex, Kind, View};
 
 use crate::regions::values;
 use crate::request::Request;
@@ -17,17 +17,10 @@ const MODULE_VALUES: &str = "values of module types";
 /// # Errors
 /// The result could not be merged.
 pub fn rule_of(
-    settings: &Settings,
     keys: &mut View<'_>,
     request: &Request<'_>,
 ) -> Result<Rule, CommandError> {
     let (args, shared) = (request.args, request.entry.command.rules.shared);
-    if settings.rules < Rules::Second && writes_document(shared, keys, args) {
-        return Err(CommandError::new(format!(
-            "ERR JSON documents cannot be shared until every node of every region runs Larder {} or later: see `larder geo status`",
-            Rules::SECOND_SINCE
-        )));
-    }
     let rule = match shared {
         Shared::Always(rule) => Ok(rule),
         Shared::Document => Ok(Rule::Edit { is_unconditional: false }),
@@ -37,19 +30,7 @@ pub fn rule_of(
         Shared::Refused(what) => Err(what),
         Shared::NoWrite => Err("the writes of this command"),
     };
-    match rule.map_err(refusal)? {
-        Rule::Edit { .. } if settings.rules < Rules::Third => Ok(Rule::Replace),
-        rule => Ok(rule),
-    }
-}
-
-fn writes_document(shared: Shared, keys: &mut View<'_>, args: Args<'_>) -> bool {
-    match shared {
-        Shared::Document => true,
-        Shared::Copy => keys.stored_record(args.at(1)).is_some_and(RecordRef::is_json),
-        Shared::Payload => json::is_payload(args.at(3)),
-        Shared::Always(_) | Shared::ByOptions(_) | Shared::Refused(_) | Shared::NoWrite => false,
-    }
+    rule.map_err(refusal)
 }
 
 /// Refuses to move or copy a shared key between databases.

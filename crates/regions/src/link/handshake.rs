@@ -82,13 +82,6 @@ impl Hello {
                 "regions '{name}' and '{to}' list different members: repeat the last `larder geo` command"
             ));
         }
-        if theirs.rules < own.rules {
-            return refuse(format!(
-                "region '{to}' uses merge rules {}, which this server of '{name}' lacks: upgrade it to Larder {} or later",
-                own.rules.number(),
-                own.rules.since()
-            ));
-        }
         let offset = self.time.since(now);
         if offset.saturating_abs() > CLOCK_OFFSET_MS_MAX {
             return refuse(format!(

@@ -59,7 +59,7 @@ pub enum Message<'a> {
     Ack(u64),
     /// All writes of the sender's region up to this stamp have been sent, and these are its `have` marks.
     Mark(Stamp, SlotMap<Stamp>),
-    /// Shared keys that clients have read in the sender's region. This message and the next two need the third rules.
+    /// Shared keys that clients have read in the sender's region.
     Reads(Vec<&'a [u8]>),
     /// The sender has dropped tombstones up to these floors, so the receiver is to compare such slots in the other direction.
     CompareBack(SlotMap<Stamp>),

@@ -275,7 +275,6 @@ fn send_repairs(
     true
 }
 
-/// A receiver without the third rules never gets the message, because there are no entries before those have started.
 fn send_invalidations(entries: Invalidations, out: &mut Vec<u8>) {
     if !entries.is_empty() {
         Message::Invalidate(entries).encode(out);

@@ -6,7 +6,8 @@ use super::server::{BOARD, COUNTER, PAGE, SESSION, Server, slot_of};
 use super::workload::CACHED;
 use super::world::{MARGIN_MS, World};
 use crate::link::{LinkError, Message};
-use crate::{Invalidations, Kind, Mark, Recall, Rules, Selector, Stamp, State};
+use crate::rules::Rules;
+use crate::{Invalidations, Kind, Mark, Recall, Selector, Stamp, State};
 
 impl World {
     pub fn use_caches(&mut self) {

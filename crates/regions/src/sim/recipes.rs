@@ -4,7 +4,8 @@ use larder_base::time::Millis;
 
 use super::server::{BOARD, COUNTER, SESSION};
 use super::world::World;
-use crate::{Kind, Role, Rules, State};
+use crate::rules::Rules;
+use crate::{Kind, Role, State};
 
 impl World {
     pub fn follow_recipes(&mut self) -> Result<(), String> {

@@ -7,8 +7,9 @@ use larder_base::number::parse_i64;
 use larder_base::time::Millis;
 
 use crate::link::{Arrival, Beat, Ledger, LinkError, Node};
+use crate::rules::Rules;
 use crate::{
-    Clock, Invalidations, Kind, Mark, Marks, Receipt, Received, Rules, Settings, SlotMap, Slots,
+    Clock, Invalidations, Kind, Mark, Marks, Receipt, Received, Settings, SlotMap, Slots,
     Stamp, State, Writer,
 };
 

@@ -7,7 +7,8 @@ use larder_base::time::Millis;
 
 use super::server::{BOARD, COUNTER, Key, PAGE, SESSION};
 use super::world::World;
-use crate::{Head, Kind, Role, Rules, Stamp, State, Writer};
+use crate::rules::Rules;
+use crate::{Head, Kind, Role, Stamp, State, Writer};
 
 /// A key that is written once and deleted once, so that only old backups hold it.
 const DOOMED: &[u8] = b"s5";

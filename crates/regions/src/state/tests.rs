@@ -5,7 +5,8 @@ use larder_base::time::Millis;
 
 use super::*;
 use crate::link::{Frames, Message, put_frame};
-use crate::{Evicted, Invalidations, Mark, Marks, MarksUpdate, RegionId, Rules, Selector, Slots};
+use crate::rules::Rules;
+use crate::{Evicted, Invalidations, Mark, Marks, MarksUpdate, RegionId, Selector, Slots};
 
 /// A few writes of three regions that sometimes hear of each other. Stamps are few, so they repeat as after a failover.
 fn history(rng: &mut Rng) -> Vec<State> {

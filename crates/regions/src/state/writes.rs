@@ -15,8 +15,9 @@ const OWN_SHARES_MAX: usize = 8;
 /// What the deltas of a primary depend on, beside the key.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Writer {
-    /// The rules in force.
-    pub rules: Rules,
+    /// The simulator also writes by earlier rules, because stored states come from them.
+    #[cfg(test)]
+    pub(crate) rules: Rules,
     /// A random number that changes whenever the primary may have lost writes that another region holds.
     pub run: u32,
     /// The beginning of this run has settled in the key's slot, so the lost writes are back.
@@ -32,10 +33,17 @@ struct Target<'c> {
 }
 
 impl Writer {
+    fn rules(self) -> Rules {
+        #[cfg(test)]
+        return self.rules;
+        #[cfg(not(test))]
+        Rules::Third
+    }
+
     fn target(self, cell: &Cell, stamp: Stamp) -> Target<'_> {
         let own: Vec<&Share> =
             cell.increments().filter(|it| it.first.region() == stamp.region()).collect();
-        let is_first = self.rules == Rules::First;
+        let is_first = self.rules() == Rules::First;
         let is_complete = self.is_complete || Variant::ContinueLostShare.is_on();
         if (is_first && own.len() != 1) || (is_complete && own.len() > OWN_SHARES_MAX) {
             return Target { first: stamp, role: Role::Total, replaced: own };
@@ -131,7 +139,7 @@ impl State {
     /// Makes a delta carry the expiry time of the key that it changes, in case it survives a concurrent deletion.
     #[must_use]
     pub fn carrying(mut self, before: &Head, writer: Writer) -> State {
-        let can_carry = writer.rules >= Rules::Second && !Variant::NoCarriedDeadline.is_on();
+        let can_carry = writer.rules() >= Rules::Second && !Variant::NoCarriedDeadline.is_on();
         if can_carry && self.head.dated == Stamp::NONE && self.has_value() {
             self.head.carried = before.due_at().map(|deadline| (self.head.top, deadline));
         }
@@ -184,7 +192,7 @@ impl State {
         {
             return Some(State::counting(stamp, writer, kind, name, before, new.wrapping_sub(old)));
         }
-        if writer.rules < Rules::Third || before.hides_increments() {
+        if writer.rules() < Rules::Third || before.hides_increments() {
             return None;
         }
         let share = target.share(stamp, fractions::amount(&target.replaced, &old, new)?);
@@ -242,7 +250,7 @@ impl State {
         value: &[u8],
     ) -> Option<State> {
         let is_broken = role == Role::Initial && Variant::InitialReplaces.is_on();
-        if writer.rules < Rules::Second || is_broken {
+        if writer.rules() < Rules::Second || is_broken {
             return None;
         }
         let amount = match kind {
@@ -261,7 +269,7 @@ impl State {
             after.visible(kind).map(Vec::from).unwrap_or_default()
         };
         let rounded = shown(&share);
-        if rounded != value && role != Role::Initial && writer.rules >= Rules::Third {
+        if rounded != value && role != Role::Initial && writer.rules() >= Rules::Third {
             share.amount = [&amount[..], &rounded, value].concat();
         }
         // A bound in the other direction can keep the share from showing the value.

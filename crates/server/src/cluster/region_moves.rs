@@ -57,10 +57,6 @@ pub fn import(server: &dyn ClusterHost, args: Args<'_>, slots: &SlotSet) -> Resu
             region_state::change_settings(server.node(), &settings);
             server.save_region_settings();
         }
-        let own = &*server.engine().regions.settings;
-        if own.rules < settings.rules {
-            region_state::change_settings(server.node(), &own.with_rules_of(&settings));
-        }
         Ok(())
     })
 }

@@ -18,7 +18,6 @@ use crate::node::Node;
 use crate::node::memcached::{Announced, AnnouncedHost, Discovered};
 use crate::node::worker_messages::WorkerMessage;
 use crate::observe;
-use crate::regions::invalidations::require_rules;
 use crate::server::Server;
 use crate::system::clock::{Instant, now};
 use crate::system::threads;
@@ -74,7 +73,6 @@ fn flush(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     if call.session.db.0 != 0 {
         return Err(CommandError::text("ERR memcached's items are in database 0"));
     }
-    require_rules(&call.runner.server.node, "flush_all")?;
     let now = call.runner.now;
     let later = larder_memcached::deadline(args.i64(1)?, now).filter(|when| *when > now);
     *call.runner.server.node.memcached.flush_at.lock() = later;

@@ -3,12 +3,11 @@
 use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_regions::link::PROTOCOL;
-use larder_regions::{Announcement, Settings};
+use larder_regions::{RULES_QUESTION, announcement};
 
 use super::named;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::regions::setup::{self, Join};
-use crate::regions::{incoming, rules};
 
 const ADMIN: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_MULTI);
 const BASE: Draft = Command { since: "0.1.0", ..Command::control(Group::Server) };
@@ -79,9 +78,8 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
             call.runner.stats.dirty += 1;
             call.reply().ok();
         }
-        "link" if args.is(2, Announcement::QUESTION) => {
-            let announcement = rules::announcement(server, incoming::other_nodes(server));
-            call.reply().bulk(announcement.to_string().as_bytes());
+        "link" if args.is(2, RULES_QUESTION) => {
+            call.reply().bulk(announcement(&server.node.engine.regions.settings).as_bytes());
         }
         "link" => {
             if !args.is(2, PROTOCOL) {
@@ -95,14 +93,7 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
             call.reply().ok();
         }
         _ if server.node.engine.regions.settings.epoch == 0 => call.reply().null(),
-        _ => {
-            // The rules are not the operator's to set.
-            let settings = Settings {
-                rules: larder_regions::Rules::First,
-                ..server.node.engine.regions.settings.clone()
-            };
-            call.reply().bulk(settings.to_string().as_bytes());
-        }
+        _ => call.reply().bulk(server.node.engine.regions.settings.without_rules().as_bytes()),
     }
     Ok(())
 }

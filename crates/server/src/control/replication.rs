@@ -293,7 +293,6 @@ fn psync(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
             cure,
         )?;
     }
-    state.map_or(Ok(()), |state| crate::regions::rules::check_replica(&server.node, state))?;
     if !is_backup && server.cluster.is_recovering() {
         return Err(CommandError::new(NotReady::Recovering.to_string()));
     }

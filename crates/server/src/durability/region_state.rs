@@ -78,7 +78,7 @@ fn adopt(server: &Node, settings: &Settings) {
         // A region that has left may have used the same id. Its writes are not this server's.
         regions.begin_run(now());
     }
-    regions.settings.set(&settings.with_rules_of(&regions.settings));
+    regions.settings.set(settings);
     server.engine.restrictions.set(Restriction::Region, regions.is_on());
 }
 

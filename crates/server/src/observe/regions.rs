@@ -1,13 +1,12 @@
 //! The metrics of the section Regions.
 
-use larder_regions::{Mark, Rules};
+use larder_regions::{Mark, RULES_VERSION};
 use larder_store::DbIndex;
 
 use crate::observe::metric::Unit::{Bytes, Flag, Milliseconds, Number};
 use crate::observe::metric::Value::{self, Absent, Count, Signed, Text, Word};
 use crate::observe::metric::{Column, Layout, Metric, Table};
 use crate::observe::snapshot::Snapshot;
-use crate::regions::rules;
 use crate::regions::status::{self, LinkState, PeerStatus};
 
 /// A figure that only a region has.
@@ -30,13 +29,7 @@ pub const REGION: &[Metric] = &[
         |s| of_region(s, || Value::flag(s.server.region_links.is_confirmed())),
     ),
     Metric::gauge("region_rules", Number, "The version of the merge rules in force.", |s| {
-        of_region(s, || Count(s.server.node.engine.regions.settings.rules.number().into()))
-    }),
-    Metric::text("region_rules_wait_for", "Why the newest merge rules have not started.", |s| {
-        let is_waiting = s.server.node.engine.regions.settings.rules < Rules::NEWEST
-            && !s.server.replication.is_replica();
-        let obstacle = is_waiting.then(|| rules::obstacle(s.server)).flatten();
-        of_region(s, || obstacle.map_or(Absent, |it| Text(it.replace(char::is_control, " "))))
+        of_region(s, || Count(RULES_VERSION.into()))
     }),
     Metric::gauge(
         "region_joining_slots",

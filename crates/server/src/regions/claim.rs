@@ -49,9 +49,6 @@ pub fn begin(server: &dyn RegionHost) -> Result<(), String> {
             }
         }
         server.engine().regions.begin_run(now());
-        if server.engine().regions.is_on() {
-            super::rules::wait_for_replicas(server);
-        }
         if server.engine().regions.is_on()
             && !server.is_replica()
             && !server.engine().journal.is_active()

@@ -15,13 +15,13 @@ use larder_net::Stream;
 use larder_protocol::encode::encode_command;
 use larder_protocol::response::Value;
 use larder_regions::link::{Hello, LinkError, Message, NodeAddress, PROTOCOL, Welcome};
-use larder_regions::{Announcement, Rules, Slots};
+use larder_regions::Slots;
 use larder_remote::Connection;
 
 use super::host::{Peer, RegionHost};
 use super::outgoing::{self, Session};
 use super::wire::{HANDSHAKE, Wire, lost};
-use super::{access, rules, time};
+use super::{access, time};
 use crate::system::clock::{Instant, uptime_ms};
 use crate::system::{dialing, threads};
 
@@ -30,9 +30,7 @@ const TICK: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_millis(500);
 /// How often the list of servers is fetched while no link is missing.
 const DISCOVERY: Duration = Duration::from_secs(5);
-/// The longest pause between two surveys of the rules that the other region knows.
-const SURVEY: Duration = Duration::from_secs(2);
-/// Longer answers are not from a Redis-compatible server. An announcement lists the nodes of a cluster.
+/// Longer answers are not from a Redis-compatible server.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 /// The most servers of another region that are remembered.
 const NODES_MAX: usize = 4096;
@@ -58,7 +56,6 @@ struct Link {
 pub fn run(server: &Arc<dyn RegionHost>, peer: &Arc<Peer>) {
     let mut dialer = Dialer { server, peer, links: BTreeMap::new(), parked: BTreeMap::new() };
     let (mut dialed, mut pause) = (None::<Instant>, TICK);
-    let (begun, mut next_survey) = (Instant::now(), Instant::now());
     while !server.node().is_stopping() && !peer.is_dropped.load(Ordering::Acquire) {
         let links = dialer.links.iter();
         let ended: Vec<u64> =
@@ -66,14 +63,6 @@ pub fn run(server: &Arc<dyn RegionHost>, peer: &Arc<Peer>) {
         ended.into_iter().for_each(|receiver| dialer.park(receiver));
         dialer.parked.retain(|_, session| session.can_resume(&**server));
         let is_complete = dialer.unlinked().is_empty();
-        let is_waiting =
-            server.engine().regions.settings.rules < Rules::NEWEST && !server.is_replica();
-        let may_dial = is_complete && server.links().is_confirmed();
-        if is_waiting && may_dial && Instant::now() >= next_survey {
-            rules::survey(&**server, peer, |address| dialer.inquire(address));
-            // A new group starts the rules within moments, while an upgrade can take days.
-            next_survey = Instant::now() + SURVEY.min(begun.elapsed() / 8);
-        }
         if dialed.is_none_or(|then| then.elapsed() >= if is_complete { DISCOVERY } else { pause }) {
             let was_quiet = dialed.is_some_and(|then| then.elapsed() > RETRY * 2);
             pause = if was_quiet { TICK } else { RETRY.min(pause * 2) };
@@ -147,22 +136,6 @@ impl Dialer<'_> {
         refusal.or(unreachable.filter(|_| !has_answered)).map_or(Ok(()), Err)
     }
 
-    /// The announcement of the servers behind an address: none if one of them makes none, and else a ready one's if possible.
-    fn inquire(&self, address: &str) -> Result<Option<Announcement>, LinkError> {
-        let mut best = Err(LinkError::new("the host has no address"));
-        for connection in self.connect_each(address)? {
-            match connection.map_err(failed).and_then(|it| self.log_in(&mut self.secure(it)?)) {
-                Ok(None) => return Ok(None),
-                Ok(Some(answer)) if answer.ready_for > Rules::First || best.is_err() => {
-                    best = Ok(Some(answer))
-                }
-                Ok(Some(_)) => {}
-                Err(error) => best = best.or(Err(error)),
-            }
-        }
-        best
-    }
-
     /// Connects to each of a host's addresses as the iterator advances.
     fn connect_each(
         &self,
@@ -220,46 +193,22 @@ impl Dialer<'_> {
         )
     }
 
-    /// Logs in, and returns the announcement of the server if it makes one.
-    fn log_in(&self, connection: &mut Connection) -> Result<Option<Announcement>, LinkError> {
+    /// Logs in, and turns the connection into a link.
+    fn open(&self, mut connection: Connection) -> Result<Stream, LinkError> {
         let config = self.server.node().config();
         let (user, password) = access::login(&config);
         if !password.is_empty() {
             let login = ["AUTH", user, password];
             // A server without a password refuses AUTH and takes the link all the same.
-            let refusal = ask(connection, &login)?.filter(|text| text.starts_with("WRONGPASS"));
+            let refusal = ask(&mut connection, &login)?.filter(|text| text.starts_with("WRONGPASS"));
             if let Some(text) = refusal {
                 return Err(LinkError(format!(
                     "if that region was rebuilt then run `larder geo refresh`. Otherwise check 'region-user' and 'region-auth': {text}"
                 )));
             }
         }
-        let answer = call(connection, &["REGION", "LINK", Announcement::QUESTION])?;
-        let text = answer.as_bytes().filter(|_| !answer.is_error()).map(String::from_utf8_lossy);
-        Ok(text.and_then(|text| text.parse().ok()))
-    }
-
-    /// Logs in, adopts newer rules of the other region, and turns the connection into a link.
-    fn open(&mut self, mut connection: Connection) -> Result<Stream, LinkError> {
-        let server = &**self.server;
-        let answer = self.log_in(&mut connection)?;
-        if let Some(answer) =
-            answer.as_ref().filter(|it| rules::is_from(server.engine(), self.peer, it))
-        {
-            rules::start(server, answer.in_force)?;
-        }
         let Some(text) = ask(&mut connection, &["REGION", "LINK", PROTOCOL])? else {
-            let answer =
-                answer.ok_or_else(|| LinkError::new("it has not announced its merge rules"))?;
-            let in_force = server.engine().regions.settings.rules;
-            // A server that is ready for nothing may be a replica, which does not say what it knows.
-            let is_old =
-                answer.ready_for > Rules::First && answer.ready_for.max(answer.in_force) < in_force;
-            return if is_old {
-                Err(LinkError(format!("it {}", rules::lacking(in_force))))
-            } else {
-                Ok(connection.into_stream())
-            };
+            return Ok(connection.into_stream());
         };
         Err(LinkError(match text.split(' ').next() {
             Some("NOAUTH") => "it needs a password: set 'region-auth' on this server".to_owned(),
@@ -323,14 +272,6 @@ fn failed(error: io::Error) -> LinkError {
 
 /// Sends a command, and returns the text of its error if it fails.
 fn ask(connection: &mut Connection, words: &[&str]) -> Result<Option<String>, LinkError> {
-    Ok(match call(connection, words)? {
-        Value::Error(text) => Some(String::from_utf8_lossy(&text).into()),
-        _ => None,
-    })
-}
-
-/// Sends a command, and returns its reply.
-fn call(connection: &mut Connection, words: &[&str]) -> Result<Value, LinkError> {
     let mut request = Vec::new();
     encode_command(&mut request, words);
     connection.stream().write_all(&request, HANDSHAKE).map_err(|error| lost(&error))?;
@@ -340,5 +281,9 @@ fn call(connection: &mut Connection, words: &[&str]) -> Result<Value, LinkError>
         (io::ErrorKind::UnexpectedEof, None) => LinkError::new("it closed the connection"),
         _ => failed(error),
     })?;
-    reply.ok_or_else(|| LinkError::new("it is not Larder, or 'tls-regions' does not fit its port"))
+    match reply {
+        Some(Value::Error(text)) => Ok(Some(String::from_utf8_lossy(&text).into())),
+        Some(_) => Ok(None),
+        None => Err(LinkError::new("it is not Larder, or 'tls-regions' does not fit its port")),
+    }
 }

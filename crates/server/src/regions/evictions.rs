@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use larder_base::time::Millis;
 use larder_regions::link::Sender;
-use larder_regions::{Head, Mode, Rules, Slots, Stamp};
+use larder_regions::{Head, Mode, Slots, Stamp};
 use larder_store::DbIndex;
 
 use super::host::RegionHost;
@@ -36,7 +36,7 @@ pub(super) fn collect_reads(server: &dyn RegionHost) {
     let (settings, reads) = (&*server.engine().regions.settings, server.engine().keyspace.reads());
     let peers = server.links().peers.lock().clone();
     let is_linked = peers.iter().any(|peer| !peer.state.lock().links.is_empty());
-    if !is_linked || settings.rules < Rules::Third || !settings.may_have(Mode::Shared, b"") {
+    if !is_linked || !settings.may_have(Mode::Shared, b"") {
         return reads.close();
     }
     let keys = reads.take(uptime_ms().0.unsigned_abs() / PERIOD_MS);
@@ -86,7 +86,7 @@ impl TombstoneLimit {
             budget > 0 && count.saturating_mul(LARGE_BYTES) > budget && begun >= self.rests_until
         };
         let is_due =
-            engine.regions.settings.rules >= Rules::Third && (self.pass.is_some() || may_exceed());
+            self.pass.is_some() || may_exceed();
         let Some(eviction) = engine.settings.eviction.filter(|_| is_due) else { return };
         let owned = server.links().ledger.lock().owned().clone();
         if owned.is_empty() || primary::is_paused(server) {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use larder_regions::link::{Beat, Ledger, NodeAddress};
-use larder_regions::{Member, Rules, Slots};
+use larder_regions::{Member, Slots};
 use parking_lot::Mutex;
 
 use crate::cluster::host::ClusterHost;
@@ -42,8 +42,6 @@ pub struct RegionLinks {
     /// Why regions.conf could not be written the last time.
     pub(super) file_error: Mutex<Option<String>>,
     pub(super) claim: Mutex<Claim>,
-    /// For each version of the rules, when a replica that lacks it may last have been attached, or on its way.
-    pub(super) replicas_in_doubt: Mutex<BTreeMap<Rules, Instant>>,
     pub(super) reads: Mutex<Reports>,
     /// Whether the timekeeper's thread exists.
     pub(super) is_running: AtomicBool,
@@ -92,7 +90,6 @@ pub(super) struct PeerState {
     pub incoming_error: Option<String>,
     /// How far the region's clock is ahead.
     pub clock_offset_ms: Option<i64>,
-    pub rules: Findings,
     logged: Option<Instant>,
 }
 
@@ -102,17 +99,6 @@ pub(super) struct Reports {
     pub batches: VecDeque<Arc<[Box<[u8]>]>>,
     /// The number of batches so far.
     pub count: usize,
-}
-
-/// What the last survey of another region has found.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Findings {
-    /// The newest rules that every node there knows.
-    pub ready_for: Rules,
-    /// The same of this region, as a node there has found it.
-    pub vouches_for: Rules,
-    /// Why that region is not ready for newer rules.
-    pub obstacle: Option<String>,
 }
 
 impl RegionLinks {

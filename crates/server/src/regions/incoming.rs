@@ -81,7 +81,6 @@ fn receive(
     time::catch_up(server.engine(), hello, reading);
     let from = hello.check(settings, reading.wall)?;
     time::confirm_by_sender(server, reading)?;
-    super::rules::start(server, hello.settings.rules)?;
     let nodes = other_nodes(server);
     let welcome = {
         let ledger = links.ledger.lock();

@@ -7,7 +7,7 @@ use larder_base::SlotSet;
 use larder_base::time::Millis;
 use larder_commands::CommandError;
 use larder_commands::cache::selection::{Selection, literal_prefix};
-use larder_regions::{Head, Invalidations, Marks, Mode, Rules, Selector, Slots};
+use larder_regions::{Head, Invalidations, Marks, Mode, Selector, Slots};
 use larder_store::DbIndex;
 
 use super::host::RegionHost;
@@ -40,7 +40,6 @@ pub fn check(node: &Node, db: DbIndex, selection: Selection<'_>) -> Result<(), C
     if !travels(node, db, selection) {
         return Ok(());
     }
-    require_rules(node, "CACHE.INVALIDATE")?;
     let regions = &node.engine.regions;
     let is_full = regions.refuses_tombstones.load(Ordering::Relaxed);
     if is_full && regions.invalidations.read().len() >= SMALL_LOG { Err(NO_ROOM) } else { Ok(()) }
@@ -51,7 +50,6 @@ pub fn check(node: &Node, db: DbIndex, selection: Selection<'_>) -> Result<(), C
 /// # Errors
 /// The client's reply.
 pub fn check_flush(node: &Node, is_nested: bool) -> Result<(), CommandError> {
-    require_rules(node, "A flush of database 0")?;
     // Replicas take an entry of the log only outside a transaction.
     match is_nested && travels(node, DB, Selection::Pattern(b"*")) {
         true => Err(CommandError::text(
@@ -61,26 +59,10 @@ pub fn check_flush(node: &Node, is_nested: bool) -> Result<(), CommandError> {
     }
 }
 
-/// Refuses something that an older server of the group would not understand.
-///
-/// # Errors
-/// The server is a region, and the third rules have not started.
-pub fn require_rules(node: &Node, what: &str) -> Result<(), CommandError> {
-    let regions = &node.engine.regions;
-    match regions.is_on() && regions.settings.rules < Rules::Third {
-        true => Err(CommandError::new(format!(
-            "ERR {what} is not allowed in a region until every node of every region runs Larder {} or later: see `larder geo status`. Delete the keys by name",
-            Rules::Third.since()
-        ))),
-        false => Ok(()),
-    }
-}
-
 /// Sends an invalidation that has run in these slots to the other regions.
 pub fn record(node: &Node, db: DbIndex, selection: Selection<'_>, slots: &SlotSet, now: Millis) {
     let regions = &node.engine.regions;
     let is_sent = travels(node, db, selection)
-        && regions.settings.rules >= Rules::Third
         && node.engine.journal.records_effects();
     let Some(own) = regions.settings.own().filter(|_| is_sent) else { return };
     let selectors = match selection {

@@ -10,7 +10,6 @@
 //! - `access`, `dialer`, `outgoing`, [`incoming`], `wire`: finding the servers of other regions, and both ends of a link;
 //! - `file`: regions.conf;
 //! - [`claim`]: whether this server is the region that its files name;
-//! - [`rules`]: the switch to newer merge rules;
 //! - [`setup`]: changes of the settings;
 //! - [`status`]: the figures for INFO.
 
@@ -24,7 +23,6 @@ pub mod incoming;
 pub mod invalidations;
 mod outgoing;
 mod primary;
-pub mod rules;
 pub mod setup;
 pub mod status;
 mod time;

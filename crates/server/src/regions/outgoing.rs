@@ -12,7 +12,7 @@ use larder_engine::journal::Reader;
 use larder_engine::regions::Effect;
 use larder_net::Stream;
 use larder_regions::link::{Beat, LinkError, Message, Sender, Welcome};
-use larder_regions::{MarksUpdate, RegionId, Rules};
+use larder_regions::{MarksUpdate, RegionId};
 
 use super::host::{Peer, RegionHost};
 use super::primary::{self, Primary};
@@ -33,8 +33,6 @@ const IDLE: Duration = Duration::from_millis(100);
 const SILENCE: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(30)];
 /// How long a session keeps its part of the journal without a connection.
 const PARKED: Duration = Duration::from_secs(60);
-/// How long a link waits for the second merge rules before it reports that, and before it ends.
-const RULES_WAIT: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
 
 /// What outlives a connection, so that the next one can resume at the offset that was acknowledged.
 pub struct Session {
@@ -219,10 +217,6 @@ impl Link {
             if step.is_none() {
                 step = Step::take(&mut session.sender, &mut data, server.engine())?;
             }
-            if data.has_read_document && server.engine().regions.settings.rules < Rules::Second {
-                self.await_second_rules(session)?;
-                shown = None;
-            }
             let confirmed = session.confirmed(server)?;
             let has_read = self.read_journal(session, &mut progress, confirmed, &mut out)?;
             evictions::send_reads(server, &session.sender, &mut reported, &mut out);
@@ -265,29 +259,6 @@ impl Link {
                 }
                 () => server.engine().journal.wait_beyond(progress.offset, IDLE),
             }
-        }
-        Ok(())
-    }
-
-    /// Holds the link back, because a comparison has met a document that was there before the group. The link must stay open
-    /// meanwhile, since the dialer asks for the rules only while no link is missing.
-    fn await_second_rules(&self, session: &mut Session) -> Result<(), LinkError> {
-        let (begun, [quiet, longest]) = (Instant::now(), RULES_WAIT);
-        let reason = format!(
-            "a shared key holds a JSON document, which needs Larder {} or later on every node of every region: upgrade them",
-            Rules::SECOND_SINCE
-        );
-        let rules_in_force = || self.server.engine().regions.settings.rules;
-        while rules_in_force() < Rules::Second {
-            session.check(&*self.server)?;
-            if self.must_stop() || begun.elapsed() > longest {
-                return Err(LinkError(reason));
-            }
-            if begun.elapsed() > quiet {
-                self.peer.note_failure(format!("{}: {reason}", self.address));
-                self.peer.state.lock().links.remove(&self.receiver);
-            }
-            std::thread::sleep(IDLE);
         }
         Ok(())
     }

@@ -39,8 +39,6 @@ pub struct Primary<'s> {
     situation: Situation,
     /// A key whose state could not be read. Nothing that was concluded since may be sent.
     damaged: Option<LinkError>,
-    /// Whether a state that was read is that of a JSON document, which the first merge rules lack.
-    pub has_read_document: bool,
     rng: Rng,
     effects: Vec<u8>,
 }
@@ -94,7 +92,6 @@ impl<'s> Primary<'s> {
             server,
             situation,
             damaged: None,
-            has_read_document: false,
             rng,
             effects: Vec::new(),
         }
@@ -372,7 +369,6 @@ impl Node for Primary<'_> {
         if let Some(reason) = keys.take_unreadable() {
             self.damaged = Some(unreadable(reason));
         }
-        self.has_read_document |= state.as_ref().is_ok_and(|it| it.head.kind == Kind::Json);
         state.unwrap_or_else(|_| {
             self.damaged = Some(damaged(key));
             State::default()

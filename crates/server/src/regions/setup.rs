@@ -9,7 +9,7 @@ use larder_regions::{Mark, Marks, Mode, Settings, Slots};
 use larder_store::DbIndex;
 
 use super::host::{Claim, RegionHost};
-use super::{claim, file, primary, rules, timekeeper};
+use super::{claim, file, primary, timekeeper};
 use crate::durability::{databases, region_state};
 use crate::node::Node;
 use crate::replication::history::keep_history;
@@ -51,7 +51,6 @@ pub fn configure(server: &dyn RegionHost, text: &[u8], join: Option<Join>) -> Re
     if server.is_replica() {
         return Err("this server is a replica, and gets its region from its primary".to_owned());
     }
-    let settings = settings.with_rules_of(old);
     if settings == *old {
         confirm(server);
         return Ok(());
@@ -78,7 +77,6 @@ pub fn configure(server: &dyn RegionHost, text: &[u8], join: Option<Join>) -> Re
         (None, Some(_)) => check_fitness(server, &settings, join)?,
         (Some(_), _) | (None, None) => {}
     }
-    check_replicas(server, &settings)?;
     file::write(server, Some(&settings))?;
     if settings.own().is_some() {
         keep_history(server);
@@ -109,17 +107,6 @@ fn mark_as_joining(server: &dyn RegionHost) {
     };
     let update = server.engine().regions.update_of(slots, Marks::filled(Mark::JOINING));
     region_state::change_marks(server.node(), &update);
-}
-
-fn check_replicas(server: &dyn RegionHost, settings: &Settings) -> Result<(), String> {
-    for replica in server.replication().replicas.all() {
-        let state = replica.replica_state.lock();
-        if rules::lacks_prefixes(&state, settings) {
-            let (host, port) = (replica.host(&state), state.port);
-            return Err(format!("the replica {host}:{port} {}", rules::lacking_prefixes()));
-        }
-    }
-    Ok(())
 }
 
 /// The operator's word ends any doubt about this server.

@@ -13,7 +13,7 @@ use larder_store::DbIndex;
 use super::evictions::{self, TombstoneLimit};
 use super::host::{BEAT, Peer, RegionHost};
 use super::primary::{self, Primary};
-use super::{claim, dialer, file, rules, time};
+use super::{claim, dialer, file, time};
 use crate::durability::region_state;
 use crate::system::clock::{Instant, now};
 use crate::system::log::warning;
@@ -60,7 +60,6 @@ pub fn run(server: &Arc<dyn RegionHost>) {
         }
         evictions::collect_reads(&**server);
         if server.engine().regions.is_on() {
-            rules::watch_replicas(&**server);
             keeper.watch_memory();
             keeper.collect();
             tombstone_limit.tick(&**server);

@@ -24,7 +24,6 @@ pub fn tick(server: &Server) {
         // A replica's data is its primary's to change.
         if server.node.memcached.flush_at.lock().take_if(is_due).is_none()
             || server.replication.is_replica()
-            || invalidations::require_rules(&server.node, "flush_all").is_err()
         {
             return;
         }

@@ -67,6 +67,10 @@ pub fn run(args: &Args) -> Result<()> {
         let summary = start(&old).and_then(|mut sites| upgrade(&mut sites, &old, &new));
         println!("{name}: {}", summary.with_context(|| format!("upgrading: {name}"))?);
     }
+    if is_chosen(&args.deployments, "regions") {
+        mixed_groups(&old, &new).context("creating a group of both releases")?;
+        println!("regions: new groups of both releases share documents");
+    }
     if is_chosen(&args.deployments, PROFILE) {
         let summary = recommended::upgrade(&old, &new).context("upgrading: profile")?;
         println!("{PROFILE}: {summary}");
@@ -81,6 +85,26 @@ fn regions(old: &str) -> Result<Vec<Site>> {
     site::tool(old, &format!("geo create --shared s: --invalidate i: eu={eu} us={us} --yes"))?;
     wait_for_links(old, &sites)?;
     Ok(sites)
+}
+
+/// Creates a group while one region is on each release, with either tool and with either release in the cluster.
+fn mixed_groups(old: &str, new: &str) -> Result<()> {
+    for (tool, [first, second]) in [(old, [old, new]), (old, [new, old]), (new, [old, new])] {
+        let sites = [Site::cluster(first, 2, false)?, Site::pair(second)?];
+        let [eu, us] = sites.each_ref().map(Site::address);
+        site::tool(tool, &format!("geo create --shared s: eu={eu} us={us} --yes"))?;
+        wait_for_links(tool, &sites)?;
+        for node in sites.iter().flat_map(|site| &site.nodes) {
+            servers::wait_for(node, "INFO regions", "region_rules:3")?;
+        }
+        // Only the newer rules share documents.
+        for (from, to, key) in [(0, 1, "s:there"), (1, 0, "s:back")] {
+            let [from, to] = [from, to].map(|at| sites[at].ports()[1][0]);
+            site::tool(new, &format!("cli -e -p {from} JSON.SET {key} $ []"))?;
+            servers::eventually(|| site::tool(new, &format!("cli -e -p {to} JSON.ARRAPPEND {key} $ 1")))?;
+        }
+    }
+    Ok(())
 }
 
 fn wait_for_links(program: &str, sites: &[Site]) -> Result<()> {

@@ -120,18 +120,6 @@ impl Operation<'_> {
         let (name, mut warnings) = (&region.name, Vec::new());
         let primaries = || region.primaries.iter().filter(|it| it.is_joining());
         let census = self.count_keys(primaries(), group, &|_| true)?;
-        if let Some(old) = region.old_nodes.iter().find(|it| it.is_known()) {
-            return match census.cached + census.kept + census.shared {
-                0 => Ok(warnings),
-                _ => Err(Failure::new(format!(
-                    "Region {name} holds keys with the group's prefixes, and {old}."
-                ))
-                .advise(format!(
-                    "Upgrade its nodes to Larder {} or later, which can join with keys.",
-                    Settings::NEW_PREFIXES_SINCE
-                ))),
-            };
-        }
         let mut plan = KeyPlan { join: Some(SharedKeys::Merge), ..KeyPlan::default() };
         if !group.patterns(Mode::Invalidate).is_empty() {
             plan.text = census.clause("keys with an invalidate prefix");

@@ -57,7 +57,6 @@ impl Operation<'_> {
             let epoch = next_epoch(newest_epoch(&found));
             group = checked(Settings { prefixes: wanted, former, epoch, ..group })?;
         }
-        require_readers(&group, &found)?;
         self.plan_change(&group, &mut found)?;
         let outcome = self.apply(&group, &found, Vec::new())?;
         self.finish(outcome, Some(seed), &group, &found)
@@ -126,27 +125,4 @@ impl Operation<'_> {
         }
         Ok(())
     }
-}
-
-/// Refuses settings that some node could not read. A node that does not answer counts only if its region lacks such settings so far.
-pub(super) fn require_readers(group: &Settings, found: &[Found]) -> Result<(), Failure> {
-    let members =
-        found.iter().filter(|it| group.has_new_prefixes() && group.member(&it.name).is_some());
-    for Found { name, primaries, old_nodes, .. } in members {
-        let has_them = primaries.iter().any(|it| it.settings.has_new_prefixes());
-        let Some(old) = old_nodes.iter().find(|it| it.is_known() || !has_them) else { continue };
-        let what = match group.patterns(Mode::Local) {
-            local if !local.is_empty() => format!("The local prefix {}", local.join(" ")),
-            _ => "A change of the prefixes, like --drop-everywhere,".to_owned(),
-        };
-        let release = Settings::NEW_PREFIXES_SINCE;
-        let problem = format!(
-            "{what} needs Larder {release} or later on every node of every region. In region {name}, {old}."
-        );
-        return Err(Failure::new(problem).advise(match old.is_known() {
-            true => "Upgrade all nodes first, region by region.",
-            false => "Start that node or remove it, and run the command again.",
-        }));
-    }
-    Ok(())
 }

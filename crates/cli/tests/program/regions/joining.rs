@@ -143,7 +143,6 @@ fn a_rebuilt_region_joins_while_it_counts_and_loses_no_increment() {
             while !is_done.load(Ordering::Relaxed) {
                 count += 1;
                 assert_eq!(client.ask("INCR s:own").text(), count.to_string());
-                // A region must know the merge rules from its first moment, or it refuses this.
                 client.ask("CACHE.INVALIDATE MATCH c:none*");
                 std::thread::sleep(Duration::from_millis(1));
             }

@@ -12,7 +12,6 @@ fn documents_travel_whole() {
     assert_eq!(a.ask("JSON.SET s:old $ [1]"), "OK");
     create("--shared s:", &[&a, &b]);
     b.until("JSON.GET s:old", "[1]");
-    until("documents may be shared", || b.field("region_rules") == "3");
     assert_eq!(a.server.connect().ask(["JSON.SET", "s:large", "$", &document(3000)]), "OK");
     a.ask("PEXPIREAT s:large 4000000000000");
     b.until("PEXPIRETIME s:large", "4000000000000");

@@ -1,4 +1,4 @@
-//! What sessions, rate limiters, leaderboards and existing keys can rely on when regions merge, and when new rules start.
+//! What sessions, rate limiters, leaderboards and existing keys can rely on when regions merge.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -9,16 +9,6 @@ use super::{Site, create, geo, pair, set_cut, settle};
 use crate::harness::memcached::Memcached;
 
 const PREFIX: &str = "--shared s:";
-
-fn join(sites: &[&Site]) {
-    create(PREFIX, sites);
-    sites.iter().for_each(|site| until_rules(site, "3"));
-}
-
-#[track_caller]
-fn until_rules(site: &Site, version: &str) {
-    until(&format!("rules {version} are in force"), || site.field("region_rules") == version);
-}
 
 /// Sends commands that are separated by semicolons, and lets the clock move on.
 fn play(site: &Site, lines: &str) {
@@ -79,7 +69,7 @@ const CONFLICTS: &[[&str; 4]] = &[
 fn counts_scores_and_ttls_survive_concurrent_writes() {
     let (a, b) = (Site::start(&[]), Site::start(&[]));
     let replica = Site::replica_of(&a, &[]);
-    join(&[&a, &b]);
+    create(PREFIX, &[&a, &b]);
     let column = |column: usize| {
         let rows = CONFLICTS.iter().enumerate();
         let lines = rows.map(|(row, it)| it[column].replace(" K", &format!(" s:{row}")));
@@ -114,14 +104,13 @@ fn counts(sum: u32, steps: u32) -> String {
 fn early_writes_after_a_restart_add_to_what_the_region_has_lost() {
     let (mut a, b) = (Site::start(&[]), Site::start(&[]));
     a.ask("PFADD s:older-than-the-group x y z");
-    join(&[&a, &b]);
+    create(PREFIX, &[&a, &b]);
     count(&a, 1000);
     // The first restart is empty, and the second loads a file that lacks the last step.
     for (step, sum, steps) in [(1, 1001, 2), (2, 1103, 4)] {
         settle(&[&a, &b]);
         set_cut(&[&a, &b], true);
         a.restart();
-        assert_eq!(a.field("region_rules"), "3");
         count(&a, step);
         a.ask("PFADD s:older-than-the-group new");
         set_cut(&[&a, &b], false);
@@ -140,7 +129,7 @@ fn early_writes_after_a_failover_add_to_what_the_replica_has_missed() {
     let replica = Site::replica_of(&a, &[]);
     let addresses = format!("r0={},{} r1={}", a.address(), replica.address(), b.address());
     assert_eq!(geo(&format!("create --yes {PREFIX} {addresses}")).0, 0);
-    until_rules(&replica, "3");
+    until("the replica is in the region", || replica.field("region_rules") == "3");
     count(&a, 1000);
     expect(&[&replica], &counts(1000, 1));
     // The replica follows a closed port, and so falls behind.
@@ -159,7 +148,7 @@ fn early_writes_after_a_failover_add_to_what_the_replica_has_missed() {
 #[ignore = "needs several servers"]
 fn a_key_that_is_due_ends_everywhere_unless_it_was_extended() {
     let (a, b) = (Site::start(&[]), Site::start(&[]));
-    join(&[&a, &b]);
+    create(PREFIX, &[&a, &b]);
     play(&a, "HSET s:touched user ada; HSET s:recreated user ada; HSET s:extended user ada");
     play(&a, "SET s:rewritten x; SET s:window 0 NX");
     let keys = ["s:touched", "s:recreated", "s:extended", "s:rewritten", "s:window"];
@@ -196,7 +185,7 @@ fn keys_from_before_the_group_keep_a_value_and_its_ttl() {
     play(&c, "SADD s:three x; PFADD s:timed-p x; EXPIREAT s:timed-p 4000000000");
     play(&b, "EXPIREAT s:two 4000000000; PFADD s:p x y");
     play(&a, "PFADD s:p y z");
-    join(&[&a, &b, &c]);
+    create(PREFIX, &[&a, &b, &c]);
     a.until("PFCOUNT s:timed-p", "1");
     a.ask("PFADD s:timed-p y");
     settle(&[&a, &b, &c]);
@@ -231,7 +220,7 @@ fn create_refuses_what_would_arrive_changed_and_takes_the_rest() {
     assert_eq!(memcached.ask("set s:plain 0 0 1|x"), "STORED");
     let long = "compressible ".repeat(500);
     a.ask(format!("SET s:long {long:?}"));
-    join(&[&a, &b]);
+    create(PREFIX, &[&a, &b]);
     b.until("GET s:plain", "x");
     b.until("GET s:long", &long);
 }
@@ -277,8 +266,8 @@ fn every_write_that_removes_a_key_invalidates_it() {
 }
 
 #[test]
-fn the_first_rules_share_no_document() {
-    // The other region never answers, so the rules stay.
+fn settings_without_rules_get_the_third() {
+    // The other region never answers.
     let site = Site::start(&[]);
     let absent = free_port();
     let settings = format!(
@@ -286,49 +275,8 @@ fn the_first_rules_share_no_document() {
         site.address()
     );
     site.ask(format!("REGION CONFIGURE {settings:?}"));
-    site.ask("JSON.SET local $ 1");
-    let restore =
-        "EVAL \"return redis.call('RESTORE', 's:k', 0, redis.call('DUMP', 'local'))\" 2 local s:k";
-    for line in ["JSON.SET s:k $ 1", "JSON.MSET s:k $ 1", "COPY local s:k", restore] {
-        assert!(site.ask_error(line).contains("JSON documents cannot be shared until"), "{line}");
-    }
-}
-
-#[test]
-#[ignore = "needs several servers"]
-fn a_region_that_joins_later_adopts_the_rules() {
-    let ((a, _b), c) = (pair(PREFIX), Site::start(&[]));
-    until_rules(&a, "3");
-    play(&a, "SET s:n 0 NX; INCR s:n");
-    let (status, output) = geo(&format!("add-region --yes {} c={}", a.address(), c.address()));
-    assert_eq!(status, 0, "{output}");
-    assert_eq!(
-        [a.field("region_rules"), c.field("region_rules"), c.ask("GET s:n").text()],
-        ["3", "3", "1"]
-    );
-}
-
-#[test]
-#[ignore = "needs several servers"]
-fn a_replica_of_version_0_5_holds_the_group_at_the_second_rules() {
-    let (a, b) = (Site::start(&[]), Site::start(&[]));
-    let mut link = b.server.connect();
-    link.ask("REPLCONF listening-port 1 capa eof capa psync2 larder 1 capa region-rules-2");
-    let _ = link.ask_any("PSYNC ? -1");
-    create("--shared s: --invalidate c:", &[&a, &b]);
-    until_rules(&a, "2");
-    until("the status names the release", || {
-        geo(&format!("status {}", a.address())).1.contains("upgrade it to Larder 0.6.0")
-    });
-    for line in ["FLUSHDB", "CACHE.INVALIDATE MATCH c:*", "CACHE.INVALIDATE TAGS menu"] {
-        assert!(a.ask_error(line).contains("until every node of every region"), "{line}");
-    }
-    assert_eq!(a.ask("CACHE.INVALIDATE MATCH local:*"), 0);
-    drop(link);
-    until_rules(&a, "3");
-    assert_eq!(a.ask("CACHE.INVALIDATE TAGS menu"), 0);
-    until_rules(&b, "3");
-    let mut link = b.server.connect();
-    link.ask("REPLCONF capa eof capa psync2 larder 1 capa region-rules-2");
-    assert!(link.ask_error("PSYNC ? -1").contains("lacks merge rules 3"));
+    assert_eq!(site.ask("JSON.SET s:k $ 1"), "OK");
+    assert_eq!(site.ask("CACHE.INVALIDATE TAGS menu"), 0);
+    let announced = "group=0000000000000001 region=a rules=3 ready=true ready-3=true";
+    assert_eq!(site.ask("REGION LINK rules"), announced);
 }

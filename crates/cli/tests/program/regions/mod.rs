@@ -125,9 +125,6 @@ fn pair(prefixes: &str) -> (Site, Site) {
 fn pair_with(prefixes: &str, options: &[&str]) -> (Site, Site) {
     let (a, b) = (Site::start(options), Site::start(options));
     create(prefixes, &[&a, &b]);
-    until("the newest rules are in force", || {
-        [&a, &b].map(|it| it.field("region_rules")) == ["3"; 2]
-    });
     (a, b)
 }
 

@@ -98,27 +98,6 @@ fn invalidations_on_their_way_outlast_their_prefix_and_an_interrupted_change() {
     a.ask("DEL d:stays");
     settle(&[&a, &b]);
     assert_eq!(b.ask("GET d:stays"), "x");
-    // Without local prefixes, the settings are again those that older releases read.
+    // The line that precedes local and former prefixes has left with them.
     assert!(!b.ask("REGION SETTINGS").contains("needs Larder"));
-}
-
-#[test]
-#[ignore = "needs several servers"]
-fn a_replica_of_an_older_release_and_local_prefixes_refuse_each_other() {
-    let (a, _b) = pair("--invalidate c:");
-    let attach = || {
-        let mut link = a.connect();
-        link.ask("REPLCONF capa eof capa psync2 larder 1 capa region-rules-2 capa region-rules-3");
-        link.send("PSYNC ? -1");
-        link
-    };
-    let old = attach();
-    until("the replica is attached", || a.field("connected_slaves") == "1");
-    let newer = a.ask("REGION SETTINGS").text().replace("epoch ", "epoch 1");
-    let newer = format!("{newer}local c:lock:*\nformer invalidate c:*");
-    assert!(a.ask_error(format!("REGION CONFIGURE {newer:?}")).contains("lacks local prefixes"));
-    drop(old);
-    until("the replica has left", || a.field("connected_slaves") == "0");
-    assert_eq!(change(&a, "--local c:lock:").0, 0);
-    assert!(attach().read_error().contains("lacks local prefixes"));
 }

@@ -61,7 +61,6 @@ fn an_invalidation_outlasts_a_cut_a_restart_and_a_slot_move_and_runs_once() {
     let (nodes, mut b) = (cluster(2, Duration::ZERO, &options), Site::start(&options));
     create(PREFIXES, &[&nodes[0], &b]);
     let all = [&nodes[0], &nodes[1], &b];
-    until("the rules have started", || all.iter().all(|site| site.field("region_rules") == "3"));
     // The hash tags are in the slots 3300 and 15495.
     store(&nodes[0], "c:{b}");
     store(&nodes[1], "c:{a}");

@@ -247,7 +247,6 @@ impl Launcher {
         ))?;
         for node in &layout.nodes {
             node.wait_for("INFO regions", "state=up")?;
-            node.wait_for("INFO regions", "region_rules:3")?;
         }
         Ok(layout)
     }
