@@ -62,7 +62,7 @@ nodes:
   volume: {size: 8Gi, storageClass: ""}
   annotations: {}
   labels: {}
-  # true: Kubernetes restarts the pods in place of `apply`, even while one is down. An image of 0.3 under another tag needs it.
+  # true: Kubernetes restarts the pods in place of `apply`, even while one is down.
   rollingUpdate: false
   nodeSelector: {}
   tolerations: []
@@ -110,7 +110,6 @@ haproxy:
 # Two small pods take the pods of a lost machine out of the Services within seconds, for which Kubernetes needs about 50 s. They may
 # list pods and patch the nodes' pods, and with HAProxy all pods of the namespace. They run only for a shape with failover.
 watch:
-  # An image before 0.7 under another tag needs false.
   enabled: true
 
 # TLS on all ports and between the nodes. It cannot be switched on or off after the installation.
@@ -171,7 +170,7 @@ tools:
   labels: {}
 
 # The Service is called RELEASE, or RELEASE-ALIAS in a dependency. These make it RELEASE-NAME, or any name. A later change
-# replaces the cluster with an empty one. Under Argo CD, give a dependency one of them: see docs/operate/kubernetes.md.
+# would replace the cluster with an empty one, so Helm refuses it. Argo CD cannot, and a dependency needs one of them there.
 nameOverride: ""
 fullnameOverride: ""
 # For the names in cert-manager's certificate, and for HAProxy's DNS queries.

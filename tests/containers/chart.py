@@ -292,27 +292,16 @@ def restore(cache: Release, checker: Checker) -> None:
     copy.uninstall()
 
 
-def move_over(kubelet: Kubelet) -> None:
-    """Copies a cluster of kubernetes.yaml into a release with default values, and goes on as the manual says."""
-    plane, old, data = kubelet.plane, manifests.StatefulSet(kubelet.sandbox), manifests.Data()
-    old.create()
-    data.write(old.pods)
-    secret = {"password": manifests.PASSWORD, "cluster-secret": manifests.SECRET}
-    plane.call("POST", f"{CORE}/secrets", {"metadata": {"name": "larder"}, "stringData": secret})
-    new = Release(kubelet, "new", {"auth": {"existingSecret": "larder"}})
-    source = f"redis://default:{manifests.PASSWORD}@{old.pods[0].names[1]}:6379"
-    target = f"redis://larder:{plane.secret('new-nodes')['password']}@localhost:7000"
-    manifests.succeed(new.pods()[0].run([manifests.LARDER, "import", source, target, "--yes"]))
-    for pod in old.pods:
-        pod.stop()
+def reinstall(kubelet: Kubelet) -> None:
+    """A release with default values is resized, installed again on its volumes, and loses a shard."""
+    plane, new = kubelet.plane, Release(kubelet, "new", {})
+    new.connect().mset({f"1:{number}": number for number in range(manifests.KEYS)})
 
     def kept() -> int:
         client = new.connect()
         return sum(client.get(f"1:{number}") == b"%d" % number for number in range(manifests.KEYS))
 
-    assert kept() == manifests.KEYS
-    print("  a cluster of kubernetes.yaml imported into a release with default values")
-    plane.helm("upgrade", new.name, CHART, "--reuse-values", "--wait", "--set=shards=3,replicas=1")
+    plane.helm("upgrade", new.name, CHART, "--reset-then-reuse-values", "--wait", "--set=shards=3,replicas=1,allowCrossslot=true")
     new.values |= {"shards": 3, "replicas": 1}
     new.await_whole()
     new.assert_apart()
@@ -382,7 +371,7 @@ SCENARIOS = {
     "upgrade": lifecycle.upgrade_old_release,
     "endpoint": endpoint.check,
     "operate": operate,
-    "move-over": move_over,
+    "reinstall": reinstall,
 }
 
 

@@ -1,15 +1,11 @@
-"""Upgrades the chart of 0.4, adds the HAProxy pods, and follows their clients through failovers."""
-
-import os
+"""Adds the HAProxy pods to a release, and follows their clients through failovers."""
 
 import redis
 from control_plane import CORE, NAMESPACE
 from kubelet import ZONE_LABEL, ZONES, Kubelet, Pod
-from lifecycle import old_chart
-from release import CHART, Checker, Release
+from release import Checker, Release
 from sandbox import until
 
-RELEASE_0_4 = "5a5a4edd75b505d25b0d17334eafd710432db588"
 WRITES, READS = 6379, 6380
 
 
@@ -26,23 +22,18 @@ def node_of(cache: Release, client: redis.Redis) -> Pod | None:
     return next((pod for pod in cache.pods() if pod.address == address), None)
 
 
-def upgrade(kubelet: Kubelet) -> Release:
-    if program := os.environ.get("LARDER_0_4"):
-        kubelet.sandbox.add_image("larder:0.4.0", program)
+def add_proxies(kubelet: Kubelet) -> Release:
     values = {"nodes": {"config": "workers 1"}, "options": {"cluster-node-timeout": 10000}}
-    cache = Release(kubelet, "proxied", values, old_chart(kubelet.plane, RELEASE_0_4))
+    cache = Release(kubelet, "proxied", values)
     cache.await_whole()
-    version = cache.connect(7000).info()["larder_version"]
     checker = Checker(cache)
     checker.start()
     checker.await_writes()
-    steps = {f"upgraded from the chart of 0.4 with the program of {version}": [], "HAProxy added": ["--set=haproxy.enabled=true"]}
-    for step, words in steps.items():
-        pods, (primary,) = cache.pods(), cache.primaries()
-        cache.plane.helm("upgrade", cache.name, CHART, "--reuse-values", "--wait", "--timeout=10m", *words)
-        cache.await_whole()
-        assert all(0 < pod.deleted <= primary.deleted for pod in pods), "the primary must restart last"
-        checker.passed(step)
+    pods, (primary,) = cache.pods(), cache.primaries()
+    cache.upgrade(haproxy={"enabled": True})
+    cache.await_whole()
+    assert all(0 < pod.deleted <= primary.deleted for pod in pods), "the primary must restart last"
+    checker.passed("HAProxy added")
     checker.ends.set()
     checker.join()
     return cache
@@ -93,7 +84,7 @@ def read_in_zone(cache: Release, proxy: Pod) -> None:
 
 def check(kubelet: Kubelet) -> None:
     kubelet.set_zones(ZONES)
-    cache = upgrade(kubelet)
+    cache = add_proxies(kubelet)
     proxies = kubelet.behind(f"{cache.name}-haproxy.{NAMESPACE}.svc")
     assert sorted(map(zone_of, proxies)) == ZONES
     follow_primary(cache, proxies)

@@ -1,4 +1,4 @@
-"""Upgrades from the chart of 0.3, rollbacks, and the chart as a dependency. The machines have no zones."""
+"""Upgrades from the chart of the previous release, rollbacks, and the chart as a dependency. The machines have no zones."""
 
 import json
 import os
@@ -15,40 +15,37 @@ from kubelet import CORES, Kubelet
 from release import CHART, Checker, Release
 from sandbox import PACKAGING, until
 
-RELEASE_0_3 = "6ad5efd6660ce935287f2ad9d3a9452fd2eb67be"
+PREVIOUS_COMMIT = "7301cb5a3b1f88776bf7cbc8b801b4c2ece9e2f2"
+PREVIOUS_IMAGE = "larder:0.7.0"
 SETS = f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets"
 NO_MACHINE = "--set=nodes.nodeSelector.absent=label,tools.nodeSelector.absent=label"
 
 
-def old_chart(plane: ControlPlane, commit: str = RELEASE_0_3) -> str:
-    archive = subprocess.check_output(["git", "archive", f"--prefix={commit}/", commit, "packaging"], cwd=PACKAGING.parent)
+def old_chart(plane: ControlPlane) -> str:
+    archive = subprocess.check_output(["git", "archive", "--prefix=previous/", PREVIOUS_COMMIT, "packaging"], cwd=PACKAGING.parent)
     subprocess.run(["tar", "-x"], input=archive, cwd=plane.folder, check=True)
-    return str(plane.folder / commit / "packaging/helm")
+    return str(plane.folder / "previous/packaging/helm")
 
 
 def roll_back(kubelet: Kubelet) -> None:
     for version in [3, 4]:
-        for is_old in [False, True]:
-            roll_back_password(kubelet.plane, version, is_old)
+        roll_back_password(kubelet.plane, version)
         print(f"  rollbacks with Helm {version} keep a changed password")
 
 
-def roll_back_password(plane: ControlPlane, version: int, is_old: bool) -> None:
-    name = f"helm{version}-{'old' if is_old else 'new'}"
+def roll_back_password(plane: ControlPlane, version: int) -> None:
+    name = f"helm{version}"
 
     def helm(verb: str, *words: str) -> str:
         plane.helm(verb, name, *words, version=version)
         return plane.secret(f"{name}-auth")["password"]
 
-    first = helm("install", old_chart(plane) if is_old else CHART, NO_MACHINE)
-    if is_old:
-        for _ in range(2):
-            assert helm("rollback", "1") == first
-            assert helm("upgrade", CHART, "--reuse-values") == helm("upgrade", CHART, "--reuse-values") == first
+    first = helm("install", old_chart(plane), NO_MACHINE)
+    assert helm("upgrade", CHART, "--reset-then-reuse-values") == helm("rollback", "1") == first
     spec = plane.call("GET", f"{SETS}/{name}")["spec"]
     assert spec["updateStrategy"] == {"type": "OnDelete"} and spec["template"]["spec"]["securityContext"]["fsGroup"] == 999
     plane.call("PATCH", f"{CORE}/secrets/{name}-auth", {"stringData": {"password": "second"}})
-    assert helm("upgrade", CHART, "--reuse-values", "--set=image.tag=next") == "second"
+    assert helm("upgrade", CHART, "--reset-then-reuse-values", "--set=image.tag=next") == "second"
     assert helm("rollback") == helm("uninstall") == "second"
 
 
@@ -66,40 +63,30 @@ def parent_of(plane: ControlPlane, chart: str, values: Object) -> str:
 def keep_names(kubelet: Kubelet) -> None:
     for version in [3, 4]:
         keep_names_with(kubelet.plane, version)
-        print(f"  a dependency keeps the names of 0.3 with Helm {version}, also without look-ups")
+        print(f"  a dependency keeps its name or is refused with Helm {version}, also without look-ups")
 
 
 def keep_names_with(plane: ControlPlane, version: int) -> None:
-    def identities(text: str) -> list[tuple[str, str, Object]]:
-        objects = filter(None, yaml.safe_load_all(text))
-        found = [(one["kind"], one["metadata"]["name"], one.get("spec", {}).get("selector")) for one in objects]
-        for _, _, selector in found:
-            (selector or {}).pop("larder/reachable", None)
-        return sorted(one for one in found if not one[1].endswith(("-watch", "-label")))
+    def names(text: str) -> list[str]:
+        return sorted(one["metadata"]["name"] for one in yaml.safe_load_all(text) if one and one["kind"] == "StatefulSet")
 
-    def rendered(chart: str, values: Object) -> list[tuple[str, str, Object]]:
-        secrets = [f"--set={one}.auth.existingSecret=login,{one}.nodes.existingSecret=nodes" for one in values]
-        return identities(plane.helm("template", "site", parent_of(plane, chart, values), *secrets, version=version))
+    def helm(verb: str, chart: str, values: Object, succeeds: bool = True) -> str:
+        return plane.helm(verb, name, parent_of(plane, chart, values), succeeds=succeeds, version=version)
 
-    old = old_chart(plane)
-    for alias in ["larder", "pages"]:
-        assert rendered(CHART, {alias: {}}) == rendered(old, {alias: {}})
-    cases: list[tuple[Object, list[str]]] = [
-        ({"pages": {}, "jobs": {}}, ["site-jobs", "site-pages"]),
-        ({"larder": {}, "jobs": {}}, ["site", "site-jobs"]),
-        ({"pages": {}, "jobs": {"nameOverride": "queue"}}, ["site", "site-queue"]),
-        ({"pages": {"enabled": True}, "jobs": {"enabled": False}}, ["site-pages"]),
-    ]
-    for values, names in cases:
-        assert [name for kind, name, _ in rendered(CHART, values) if kind == "StatefulSet"] == names, values
+    name, old = f"site{version}", old_chart(plane)
+    idle: Object = {part: {"nodeSelector": {"absent": "label"}} for part in ["nodes", "tools"]}
+    secrets: Object = {"auth": {"existingSecret": "login"}, "nodes": {"existingSecret": "nodes"}}
+    # Without look-ups, the previous chart gives an unnamed dependency the name of the release.
+    assert names(helm("template", old, {"pages": secrets})) == [name]
+    assert "Set fullnameOverride" in helm("template", CHART, {"pages": secrets}, succeeds=False)
+    assert names(helm("template", CHART, {"pages": secrets | {"fullnameOverride": name}})) == [name]
 
-    name, idle = f"site{version}", {part: {"nodeSelector": {"absent": "label"}} for part in ["nodes", "tools"]}
-    plane.helm("install", name, parent_of(plane, old, {"pages": idle}), version=version)
-    before = identities(plane.helm("get", "manifest", name))
-    both = parent_of(plane, CHART, {"pages": idle, "jobs": idle})
-    assert "Two copies" in plane.helm("upgrade", name, both, succeeds=False, version=version)
-    plane.helm("upgrade", name, parent_of(plane, CHART, {"pages": idle | {"enabled": True}}), version=version)
-    assert identities(plane.helm("get", "manifest", name)) == before
+    helm("install", old, {"pages": idle})
+    helm("upgrade", CHART, {"pages": idle, "jobs": idle})
+    assert names(plane.helm("get", "manifest", name)) == [f"{name}-jobs", f"{name}-pages"]
+    renamed = {"pages": idle | {"fullnameOverride": "other"}, "jobs": idle}
+    assert f"Set fullnameOverride to {name}-pages." in helm("upgrade", CHART, renamed, succeeds=False)
+    assert "Two copies" in helm("upgrade", CHART, {"pages": idle, "more": idle | {"nameOverride": "pages"}}, succeeds=False)
     plane.helm("uninstall", name, version=version)
 
 
@@ -119,23 +106,29 @@ def install_as_dependency(kubelet: Kubelet) -> None:
 
 def upgrade_old_release(kubelet: Kubelet) -> None:
     values = {"nodes": {"config": "workers 1"}, "noLoss": True, "options": {"cluster-node-timeout": 10000}}
-    if program := os.environ.get("LARDER_0_3"):
-        kubelet.sandbox.add_image("larder:0.3.0", program)
+    if program := os.environ.get("LARDER_UPGRADE_FROM"):
+        kubelet.sandbox.add_image(PREVIOUS_IMAGE, program)
     cache = Release(kubelet, "old", values, old_chart(kubelet.plane))
     cache.await_whole()
     version = cache.connect(7000).info()["larder_version"]
     checker = Checker(cache)
     checker.start()
     checker.await_writes()
-    upgrade = ["upgrade", cache.name, CHART, "--reuse-values", "--timeout=10m"]
-    assert "once more" in cache.plane.helm(*upgrade, "--wait")
-    pods = cache.pods()
+    upgrade = ["upgrade", cache.name, CHART, "--reset-then-reuse-values", "--timeout=10m"]
     cache.plane.helm(*upgrade, "--wait")
-    assert pods == cache.pods() and cache.connect().info()["maxmemory_policy"] == "allkeys-lru"
+    cache.await_whole()
+    checker.passed(f"upgraded from the previous chart with the program of {version}")
+    cache.plane.helm("rollback", cache.name, "--wait", "--timeout=10m")
+    cache.await_whole()
+    assert cache.connect(7000).info()["larder_version"] == version
+    checker.passed("rolled back")
+    cache.plane.helm(*upgrade, "--wait")
+    cache.await_whole()
+    pods = cache.pods()
     cache.assert_apart()
     status = pods[0].run([manifests.LARDER, "cluster", "status", "localhost:7000", "--user=larder"]).stdout
     assert all(machine in status for machine in CORES), status
-    checker.passed(f"upgraded from the chart of 0.3 with the program of {version}")
+    checker.passed("upgraded again")
 
     (primary,) = cache.primaries()
     others = [pod for pod in pods if pod is not primary]

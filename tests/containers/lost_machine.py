@@ -15,12 +15,11 @@ from pathlib import Path
 import redis
 import yaml
 from control_plane import CORE, NAMESPACE, Object
-from lifecycle import old_chart
+from lifecycle import PREVIOUS_IMAGE, old_chart
 from real_cluster import PAUSE_IMAGE, RealCluster, is_ready, isolate, write_image
 from release import CHART
 from sandbox import Sandbox, ip, until
 
-RELEASE_0_6 = "e5b0adce"
 OUTAGE_MAX = 10
 CONNECT_TIMEOUT, READ_TIMEOUT = 2, 5
 # So many clients of a Service leave none of its three pods unused, but for one time in a thousand.
@@ -128,19 +127,19 @@ class Cache:
 
 
 def upgrade(cache: Cache) -> None:
-    """The Service's new selector must find the old pods. A namespace's administrator has all the rights that this needs."""
+    """A namespace's administrator has all the rights that this needs."""
     cluster = cache.cluster
     cluster.schedule_on("first")
-    cluster.helm("install", "cache", old_chart(cluster, RELEASE_0_6), SMALL, "--wait", "--timeout=10m")
+    cluster.helm("install", "cache", old_chart(cluster), SMALL, "--wait", "--timeout=10m")
     cache.start_clients("cache")
     role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "admin"}
     binding = {"metadata": {"name": "owner"}, "roleRef": role, "subjects": [{"kind": "User", "name": "owner"}]}
     cluster.call("POST", f"/apis/rbac.authorization.k8s.io/v1/namespaces/{NAMESPACE}/rolebindings", binding)
-    words = ["--reuse-values", "--set=haproxy.enabled=true", "--kube-as-user=owner", "--wait", "--timeout=10m"]
+    words = ["--reset-then-reuse-values", "--set=haproxy.enabled=true", "--kube-as-user=owner", "--wait", "--timeout=10m"]
     cluster.helm("upgrade", "cache", CHART, *words)
     cluster.helm("test", "cache")
     cache.await_whole()
-    cache.passed("upgraded from the chart of 0.6")
+    cache.passed("upgraded from the previous chart")
     assert not any(one.refusals for one in cache.clients["cache"]), "the Service had no pods for a moment"
     cache.start_clients("cache-haproxy")
 
@@ -175,12 +174,12 @@ def play(cache: Cache) -> None:
 
 
 def write_images(sandbox: Sandbox, folder: Path) -> None:
-    """The image of 0.6 has the program that LARDER_0_6 names, or else today's."""
+    """The previous image has the program that LARDER_UPGRADE_FROM names, or else today's."""
     version = yaml.safe_load(Path(CHART, "Chart.yaml").read_text())["appVersion"]
     files = {name: sandbox.root / name for name in ["usr/bin/larder", "etc/larder/larder.conf"]}
-    old_program = Path(os.environ.get("LARDER_0_6") or files["usr/bin/larder"])
+    old_program = Path(os.environ.get("LARDER_UPGRADE_FROM") or files["usr/bin/larder"])
     write_image(folder / "new.tar", [f"larder:{version}"], files, sandbox.entrypoint)
-    write_image(folder / "old.tar", ["larder:0.6.0"], files | {"usr/bin/larder": old_program}, sandbox.entrypoint)
+    write_image(folder / "old.tar", [PREVIOUS_IMAGE], files | {"usr/bin/larder": old_program}, sandbox.entrypoint)
     proxy_image = yaml.safe_load(Path(CHART, "values.yaml").read_text())["haproxy"]["image"]
     for tag, name, words in [(proxy_image, "haproxy", []), (PAUSE_IMAGE, "catatonit", ["-P"])]:
         write_image(folder / f"{name}.tar", [tag], {f"usr/bin/{name}": Path(str(shutil.which(name)))}, [name, *words])

@@ -1,6 +1,6 @@
-"""Runs the command lines and probes of packaging/kubernetes.yaml and the compose files through failures.
+"""Runs the command lines and probes of packaging/compose.yaml through failures.
 
-Usage: manifests.py PROGRAM [kubernetes | compose | recommended | hostnames | loopback]...
+Usage: manifests.py PROGRAM [compose | hostnames | loopback]...
 """
 
 import http.client
@@ -19,7 +19,6 @@ from redis.retry import Retry
 from sandbox import PACKAGING, Container, Sandbox, until
 
 PASSWORD, SECRET = "pass-4f1c9a", "secret-b07d2e"
-ZONES = ["zone-a", "zone-b", "zone-c"]
 LARDER = "/usr/bin/larder"
 HAPROXY = ["/usr/bin/haproxy", "-db", "-n", "100", "-f", "/data/haproxy.cfg"]
 KEYS = 300
@@ -90,162 +89,8 @@ def restart_all(nodes, start, data):
     return seconds
 
 
-def lose_primarys_files(nodes, start, data):
-    node = next(node for node in nodes if connect(node.address).role()[0] == "master")
-    node.stop()
-    node.lose_files()
-    start(node)
-    seconds = until("the old identity is replaced", lambda: is_whole(nodes))
-    data.check(nodes)
-    print(f"  a primary without its files: a replica after {seconds:.1f} s, old identity forgotten")
-
-
 def succeed(result):
     assert result.returncode == 0, result.stdout + result.stderr
-
-
-class StatefulSet:
-    """What the kubelet does with the manifests."""
-
-    def __init__(self, sandbox):
-        documents = list(yaml.safe_load_all((PACKAGING / "kubernetes.yaml").read_text()))
-        own = next(one for one in documents if one["kind"] == "StatefulSet")
-        self.sandbox, self.spec = sandbox, own["spec"]
-        (self.container,) = self.spec["template"]["spec"]["containers"]
-        service = self.spec["serviceName"]
-        (headless,) = [one["spec"] for one in documents if one["metadata"]["name"] == service]
-        assert headless["clusterIP"] == "None" and headless["publishNotReadyAddresses"]
-        assert headless["selector"] == self.spec["template"]["metadata"]["labels"]
-        self.name, self.pods = own["metadata"]["name"], []
-
-    def create(self):
-        self.scale_up(self.spec["replicas"])
-        addresses = [f"{pod.names[1]}:6379" for pod in self.pods]
-        succeed(self.pods[0].run([LARDER, "cluster", "create", *addresses, "--yes"]))
-        self.await_healthy()
-
-    def scale_up(self, count):
-        service = self.spec["serviceName"]
-        for number in range(len(self.pods), count):
-            name = f"{self.name}-{number}"
-            self.pods.append(Container(self.sandbox, [name, f"{name}.{service}", service]))
-            self.start(self.pods[-1])
-        for probe in ["livenessProbe", "readinessProbe"]:
-            until(probe, lambda probe=probe: all(self.passes(pod, probe) for pod in self.pods))
-
-    def zone(self, pod):
-        return ZONES[self.pods.index(pod) % len(ZONES)]
-
-    def start(self, pod):
-        address = self.sandbox.new_address()
-        sources = {
-            "status.podIP": address,
-            "metadata.name": pod.names[0],
-            "metadata.labels['topology.kubernetes.io/zone']": self.zone(pod),
-            "password": PASSWORD,
-            "cluster-secret": SECRET,
-        }
-        environment = {}
-        for variable in self.container["env"]:
-            (reference,) = variable["valueFrom"].values()
-            environment[variable["name"]] = sources[reference.get("fieldPath") or reference["key"]]
-        args = [re.sub(r"\$\((\w+)\)", lambda name: environment[name[1]], arg) for arg in self.container["args"]]
-        pod.start(address, self.sandbox.entrypoint + args, environment)
-
-    def passes(self, pod, probe):
-        request = self.container[probe]["httpGet"]
-        ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
-        connection = http.client.HTTPConnection(pod.address, ports[request["port"]], timeout=5)
-        try:
-            connection.request("GET", request["path"])
-            return connection.getresponse().status == 200
-        except OSError:
-            return False
-        finally:
-            connection.close()
-
-    def await_ready(self, pod):
-        """Waits until the pod has been ready for minReadySeconds."""
-        unready = time.monotonic()
-
-        def is_available():
-            nonlocal unready
-            if not self.passes(pod, "readinessProbe"):
-                unready = time.monotonic()
-            return time.monotonic() - unready > self.spec["minReadySeconds"]
-
-        until(f"{pod.names[0]} is ready", is_available, pause=0.5)
-
-    def await_healthy(self):
-        status = [LARDER, "cluster", "status", "localhost:6379"]
-        until("the cluster is whole", lambda: is_whole(self.pods), pause=0.5)
-        seconds = until("status reports no risk", lambda: self.pods[0].run(status).returncode == 0, pause=3)
-        assert all(self.passes(pod, "readinessProbe") for pod in self.pods)
-        return seconds
-
-
-def lose_zone(cluster, zone, data):
-    lost = [pod for pod in cluster.pods if cluster.zone(pod) == zone]
-    left = [pod for pod in cluster.pods if pod not in lost]
-    gone = {f"{pod.address}:6379" for pod in lost}
-    data.write(cluster.pods)
-    for pod in lost:
-        pod.stop()
-
-    def has_failed_over(client):
-        known = client.execute_command("CLUSTER NODES")
-        return serves(client) and not any(known[address]["slots"] for address in gone)
-
-    down = until(f"the cluster survives {zone}", lambda: holds_on_all(left, has_failed_over))
-    data.check(left)
-    assert all(cluster.passes(pod, "livenessProbe") for pod in left)
-    for pod in lost:
-        cluster.start(pod)
-    print(f"  {zone} lost: served after {down:.1f} s; safe {cluster.await_healthy():.0f} s after its return")
-
-
-def add_and_remove_shard(cluster, data):
-    old = list(cluster.pods)
-    cluster.scale_up(len(old) + 2)
-    new = cluster.pods[len(old) :]
-
-    def change(verb, members):
-        addresses = [f"{pod.names[1]}:6379" for pod in new]
-        succeed(old[0].run([LARDER, "cluster", verb, "localhost:6379", *addresses, "--yes"]))
-        until(f"the cluster is whole after {verb}", lambda: is_whole(members))
-        data.check(members)
-
-    change("add", old + new)
-    change("remove", old)
-    # A node refuses to shut down while it rewrites its append-only file after a full sync.
-    until("the files are written", lambda: holds_on_all(new, lambda one: not one.info()["aof_rewrite_in_progress"]))
-    for pod in new:
-        pod.stop(orderly=True)
-        cluster.start(pod)
-    time.sleep(5)
-    assert is_whole(old), "a removed pod has returned"
-    change("add", old + new)
-    print("  a shard added, removed, restarted without returning, and added again")
-
-
-def kubernetes(sandbox):
-    cluster, data = StatefulSet(sandbox), Data()
-    cluster.create()
-    pods = cluster.pods
-    for zone in ZONES:
-        lose_zone(cluster, zone, data)
-    restart_all(pods, cluster.start, data)
-    lose_primarys_files(pods, cluster.start, data)
-    # A rolling update in which every pod also loses its volume leaves the least room for a mistake in readiness.
-    for pod in reversed(pods):
-        pod.stop(orderly=True)
-        pod.lose_files()
-        cluster.start(pod)
-        cluster.await_ready(pod)
-    cluster.await_healthy()
-    data.check(pods)
-    print("  a rolling update onto empty volumes: no key lost, no old identity left")
-    add_and_remove_shard(cluster, data)
 
 
 def read_compose(file):
@@ -254,7 +99,7 @@ def read_compose(file):
 
 
 def compose_up(sandbox, services):
-    """Starts the nodes and `apply`. Returns the nodes, and the functions that start one and run its health check."""
+    """Starts the nodes and `apply`. Returns the nodes, and the function that starts one."""
     apply = services.pop("apply")
     nodes = [Container(sandbox, [name, *one["networks"]["default"]["aliases"]]) for name, one in services.items()]
 
@@ -273,7 +118,7 @@ def compose_up(sandbox, services):
         start(node)
     until("the health checks pass", lambda: all(map(is_healthy, nodes)))
     until("the cluster is formed", lambda: "As declared" in watch.log.read_text())
-    return nodes, start, is_healthy
+    return nodes, start
 
 
 def start_haproxy(sandbox, name, config):
@@ -313,13 +158,13 @@ def hostnames(sandbox):
     print("  HAProxy starts with unknown names, follows a new address, and reads /etc/hosts")
 
 
-def recommended(sandbox):
-    file = read_compose("compose-recommended.yaml")
+def compose(sandbox):
+    file = read_compose("compose.yaml")
     service = file["services"].pop("larder")
     assert service["ports"] == [f"127.0.0.1:{port}:{port}" for port in [6379, 6380, 8080]]
     (config,) = service["configs"]
     proxy = start_haproxy(sandbox, "larder", file["configs"][config["source"]]["content"])
-    nodes, start, _ = compose_up(sandbox, file["services"])
+    nodes, start = compose_up(sandbox, file["services"])
 
     def reaches_primary(client):
         host = client.client_info()["laddr"].split(":")[0]
@@ -340,18 +185,6 @@ def recommended(sandbox):
         until("the cluster is healthy", lambda node=node, status=status: node.run(status).returncode == 0, pause=1)
     assert connect(proxy.address).mget("a", "b") == ["1", "2"]
     print("  HAProxy follows the primary while each node is lost, and returns at a new address")
-
-
-def compose(sandbox):
-    data = Data()
-    nodes, start, is_healthy = compose_up(sandbox, read_compose("compose.yaml")["services"])
-    until("the cluster is whole", lambda: is_whole(nodes))
-    assert redis.Redis(nodes[0].address, 6380, password=PASSWORD).mset({"a": 1, "b": 2})
-    data.write(nodes)
-    restart_all(nodes, start, data)
-    lose_primarys_files(nodes, start, data)
-    nodes[0].process.kill()
-    until("the health check fails", lambda: not is_healthy(nodes[0]))
 
 
 def loopback(sandbox):
@@ -388,7 +221,7 @@ def main(program, *names):
         sandbox = Sandbox(program, Path(folder))
         sandbox.add_image("haproxy", shutil.which("haproxy"), "haproxy")
         serve_names(sandbox)
-        for run in [loopback, compose, recommended, hostnames, kubernetes]:
+        for run in [loopback, compose, hostnames]:
             if names and run.__name__ not in names:
                 continue
             print(run.__name__)

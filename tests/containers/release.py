@@ -30,8 +30,7 @@ class Release:
         self.kubelet, self.plane, self.name, self.values = kubelet, kubelet.plane, name, values
         self.host, self.chart = f"{name}.{NAMESPACE}.svc", chart
         assert f"@{self.host}:6379" in self.upgrade()
-        # The charts of older releases do not wait for the Service.
-        assert chart != CHART or kubelet.behind(self.host), "Helm has returned before the Service has a ready pod"
+        assert kubelet.behind(self.host), "Helm has returned before the Service has a ready pod"
         self.password = self.plane.secret(values.get("auth", {}).get("existingSecret", f"{name}-auth"))["password"]
 
     def helm(self, values: Object, succeeds: bool, timeout: str = "10m") -> str:

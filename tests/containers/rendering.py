@@ -55,7 +55,6 @@ WRONG: list[tuple[Object, str]] = [
     ({"options": {"client-output-buffer-limit": "pubsub 32Mi 8Mi 60"}}, "pubsub 32mb"),
     ({"nodes": {"config": "save 900\nsave 60 1000"}}, "save needs"),
     ({"tier": {"enabled": True}}, "needs 101Gi"),
-    ({"haproxy": {"enabled": True}, "image": {"tag": "0.4.0"}}, "needs Larder 0.5"),
     ({"noLoss": True, "persistence": {"enabled": False}}, "noLoss needs"),
     ({"service": {"type": "NodePort"}}, "Name them in networkPolicy.from"),
 ]
@@ -91,7 +90,7 @@ def check(kubelet: Kubelet) -> None:
     check_policies(render(plane, {"haproxy": {"enabled": True}}))
 
     text = render(plane, USUAL)
-    assert text == render(plane, USUAL) and "keepOptions" in text
+    assert text == render(plane, USUAL)
     objects = [one for one in yaml.safe_load_all(text) if one]
     proxy = list(yaml.safe_load_all(render(plane, USUAL | {"haproxy": {"enabled": True}}, "--show-only=templates/haproxy.yaml")))
     (policy,) = (one for one in proxy if one["kind"] == "NetworkPolicy")

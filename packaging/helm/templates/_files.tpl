@@ -34,39 +34,28 @@ masteruser larder
 {{- if not (include "larder.hasPassword" .) }}
 protected-mode no
 {{- end }}
-{{- $present := (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-nodes" (include "larder.name" $))).data | default dict }}
 {{- if not (include "larder.hasVolume" .) }}
 save ""
 {{- else }}
 appendonly yes
-{{- /* A release that began with save points keeps them, and so does one without an AOF, which would otherwise store nothing. */}}
+{{- /* A node without an AOF keeps its save points, or it would store nothing. */}}
 {{- $aof := dig "appendonly" "yes" (include "larder.parse" .Values.nodes.config | fromJson) }}
 {{- range $name, $value := .Values.options }}{{ if eq (lower $name) "appendonly" }}{{ $aof = include "larder.text" $value }}{{ end }}{{ end }}
-{{- if and (eq (lower $aof) "yes") (or (empty $present) (contains "appendonly yes\nsave \"\"" (get $present "larder.conf"))) }}
+{{- if eq (lower $aof) "yes" }}
 save ""
 {{- end }}
 {{- end }}
 # The rest is for snapshots, client buffers and the program.
 maxmemory 70%
-{{- /* A release that began with the former default keeps it, because its keys may have no TTL. */}}
-{{- if or (contains "70%\nmaxmemory-policy allkeys-lru" (get $present "larder.conf")) (include "larder.hasOldImage" .) }}
-maxmemory-policy allkeys-lru
-{{- else }}
 maxmemory-policy volatile-adaptive
 key-groups jobs prefix=bull: keep
 key-groups sessions prefix=session: prefix=:1:django.contrib.sessions keep
-{{- end }}
-{{- if regexMatch `^v?0\.[4-7]($|[^0-9])` (toString .Values.image.tag) }}
+{{- if regexMatch `^v?0\.7($|[^0-9])` (toString .Values.image.tag) }}
 cache-tags yes
 {{- end }}
-{{- if not (regexMatch `^v?0\.[1-4]($|[^0-9])` (toString .Values.image.tag)) }}
 cluster-require-secret yes
 acl-filter-listings yes
-{{- /* A release that began without it keeps its bound of one second on unsynced writes. */}}
-{{- if or (empty $present) (contains "listings yes\naof-rely-on-replicas yes" (get $present "larder.conf")) }}
 aof-rely-on-replicas yes
-{{- end }}
-{{- end }}
 {{- if include "larder.hasProxy" . }}
 forward-follow-primary yes
 {{- end }}
@@ -79,10 +68,6 @@ storage-provider flash /tier
 {{/* The users whose Secrets have `password` and `previous`. */}}
 {{- define "larder.users" -}}
 {{- $rules := .Values.auth.rules -}}
-{{- /* Nodes before 0.7 refuse this rule, and `apply` stores the users before it restarts any node. */ -}}
-{{- $images := list (print ":" .Values.image.tag) -}}
-{{- range dig "spec" "template" "spec" "containers" list (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "larder.name" .)) }}{{ $images = append $images .image }}{{ end -}}
-{{- if regexMatch `:v?0\.[1-6]($|[^0-9])` (join " " $images) }}{{ $rules = replace " +config|get|notify-keyspace-events" "" $rules }}{{ end -}}
 {{- $default := dict "rules" $rules "existingSecret" (include "larder.authSecret" .) -}}
 {{- if not (include "larder.hasPassword" .) }}{{ $default = dict "rules" (print $rules " nopass") }}{{ end -}}
 {{ merge (dict "default" $default) .Values.users | toYaml }}
@@ -99,7 +84,6 @@ acceptLoss: {{ .Values.acceptLoss }}
 {{- if kindIs "slice" .Values.unshardedDatabases }}
 unshardedDatabases: {{ toJson .Values.unshardedDatabases }}
 {{- end }}
-{{- if not (include "larder.hasOldImage" .) }}
 {{- if .Values.allowEviction }}
 allowEviction: true
 {{- end }}
@@ -111,11 +95,6 @@ allowCrossslot: true
 {{- end }}
 {{- if .Values.allowSmallReplica }}
 allowSmallReplica: true
-{{- end }}
-{{- /* Without a look-up, only the running nodes can tell that the release began with the former default. */}}
-{{- if not (or (include "larder.seesCluster" .) (regexMatch `(?im)^\s*maxmemory-policy\s` .Values.nodes.config)) }}
-keepOptions: {maxmemory-policy: allkeys-lru}
-{{- end }}
 {{- end }}
 allowRisk: {{ not .Values.zones.required }}
 {{- with .Values.restoreFrom }}

@@ -1,14 +1,4 @@
-{{/* `helm upgrade --reuse-values` takes the defaults of the former chart, so any value that 0.3 lacked may be missing. */}}
-
-{{/* Empty if the values have a name or `enabled`, all of which the chart of 0.3 refused. */}}
-{{- define "larder.hasOldNaming" -}}
-{{ if not (or .Values.fullnameOverride .Values.nameOverride (hasKey .Values "enabled")) }}true{{ end }}
-{{- end }}
-
-{{/*
-The name of the Service, with which all other names begin. A dependency adds its alias, unless it was installed without, as in 0.3.
-Without a look-up, that is assumed wherever 0.3 could be installed. Two copies of 0.3 could not, because their names collided.
-*/}}
+{{/* The name of the Service, with which all other names begin. A dependency adds its alias. */}}
 {{- define "larder.name" -}}
 {{- if .Values.fullnameOverride -}}
 {{ .Values.fullnameOverride }}
@@ -17,16 +7,7 @@ Without a look-up, that is assumed wherever 0.3 could be installed. Two copies o
 {{- else if .Chart.IsRoot -}}
 {{ .Release.Name }}
 {{- else -}}
-{{- /* Remembered, because each look-up is a request. */ -}}
-{{- if not (hasKey . "larderName") }}
-{{- $former := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-nodes" .Release.Name) }}
-{{- $isOwn := and (dig "data" "larder.conf" "" $former) (eq (dig "metadata" "annotations" "larder/chart" .Chart.Name $former) .Chart.Name) }}
-{{- if not (include "larder.seesCluster" .) }}
-{{- $isOwn = and (include "larder.hasOldNaming" .) (or (eq .Chart.Name "larder") (eq (int .Release.larderCopies) 1)) }}
-{{- end }}
-{{- $_ := set . "larderName" (ternary (printf "%s-%s" .Release.Name (kebabcase .Chart.Name)) .Release.Name (not $isOwn)) }}
-{{- end -}}
-{{ .larderName }}
+{{ .Release.Name }}-{{ kebabcase .Chart.Name }}
 {{- end }}
 {{- end }}
 
@@ -35,12 +16,8 @@ Without a look-up, that is assumed wherever 0.3 could be installed. Two copies o
 {{ if lookup "v1" "Service" .Release.Namespace "" }}true{{ end }}
 {{- end }}
 
-{{- define "larder.hasOldImage" -}}
-{{ if regexMatch `^v?0\.[1-3]($|[^0-9])` (toString .Values.image.tag) }}true{{ end }}
-{{- end }}
-
 {{- define "larder.hasPassword" -}}
-{{ if dig "enabled" true .Values.auth }}true{{ end }}
+{{ if .Values.auth.enabled }}true{{ end }}
 {{- end }}
 
 {{/* The peers that may reach the client ports. A rule without peers would admit everybody. */}}
@@ -49,13 +26,12 @@ Without a look-up, that is assumed wherever 0.3 could be installed. Two copies o
 {{- end }}
 
 {{- define "larder.hasProxy" -}}
-{{ if dig "enabled" false (default dict .Values.haproxy) }}true{{ end }}
+{{ if .Values.haproxy.enabled }}true{{ end }}
 {{- end }}
 
-{{/* Empty if the Services leave a lost machine to Kubernetes. The watch needs a majority of the nodes, and an image of 0.7 or later. */}}
+{{/* Empty if the Services leave a lost machine to Kubernetes. The watch needs a majority of the nodes. */}}
 {{- define "larder.hasWatch" -}}
-{{- $isOld := regexMatch `^v?0\.[1-6]($|[^0-9])` (toString .Values.image.tag) -}}
-{{ if and (dig "enabled" true (default dict .Values.watch)) (not $isOld) (not (include "larder.lacksFailover" .)) }}true{{ end }}
+{{ if and .Values.watch.enabled (not (include "larder.lacksFailover" .)) }}true{{ end }}
 {{- end }}
 
 {{/* What a Service for clients selects. Takes a list of the root context and the component's name. */}}
@@ -67,19 +43,7 @@ larder/reachable: "true"
 {{- end }}
 
 {{- define "larder.hasVolume" -}}
-{{ if dig "enabled" true (default dict .Values.persistence) }}true{{ end }}
-{{- end }}
-
-{{/* Not empty in the first upgrade from the chart of 0.3. */}}
-{{- define "larder.leavesOldChart" -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "larder.name" .) }}
-{{- if not (dig "metadata" "annotations" "larder/chart" "" .) }}true{{ end }}
-{{- end }}
-{{- end }}
-
-{{/* Empty if Kubernetes restarts the pods. Server-side apply can remove the `rollingUpdate` of 0.3 only after it has once set it. */}}
-{{- define "larder.applyRestarts" -}}
-{{ if not (or .Values.nodes.rollingUpdate (include "larder.hasOldImage" .) (include "larder.leavesOldChart" .)) }}true{{ end }}
+{{ if .Values.persistence.enabled }}true{{ end }}
 {{- end }}
 
 {{/* What follows an object's name. Takes a list of the root context and the object's own labels as YAML. */}}
@@ -159,10 +123,8 @@ memcached: 11211
 {{- define "larder.pod" -}}
 enableServiceLinks: false
 {{- $values := (index . 0).Values }}
-{{- /* Values that are reused from 0.3 lack the IDs, and also `auth.enabled`. */}}
-{{- $ids := ternary dict (dict "runAsUser" 999 "runAsGroup" 999 "fsGroup" 999) (hasKey $values.auth "enabled") }}
 {{- $fixed := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
-securityContext: {{ include "larder.overlay" (list (merge $ids $fixed) $values.podSecurityContext) }}
+securityContext: {{ include "larder.overlay" (list $fixed $values.podSecurityContext) }}
 {{- with $values.priorityClassName }}
 priorityClassName: {{ quote . }}
 {{- end }}

@@ -2,7 +2,7 @@
 {{- $labels := include "larder.labels" (list . "apply") }}
 {{- $users := include "larder.users" . | fromYaml }}
 {{- $declaration := include "larder.declaration" . | fromYaml | toPrettyJson }}
-{{- $restarts := include "larder.applyRestarts" . }}
+{{- $restarts := not .Values.nodes.rollingUpdate }}
 {{- if not (include "larder.hasPassword" .) }}{{ $users = omit $users "default" }}{{ end }}
 apiVersion: v1
 kind: ConfigMap

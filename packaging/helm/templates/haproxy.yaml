@@ -75,9 +75,7 @@ listen all-zones
 {{- $name := printf "%s-haproxy" (include "larder.name" .) }}
 {{- $labels := include "larder.labels" (list . "haproxy") }}
 {{- $ports := pick (include "larder.ports" . | fromYaml) "forward" "reader" }}
-{{- /* Values that are reused from an earlier chart lack these defaults. */}}
-{{- $resources := dict "requests" (dict "cpu" "100m" "memory" "128Mi") }}
-{{- $values := merge (deepCopy .Values.haproxy) (dict "image" "haproxy:3.2" "replicas" 3 "resources" $resources) }}
+{{- $values := .Values.haproxy }}
 apiVersion: v1
 kind: ConfigMap
 metadata:

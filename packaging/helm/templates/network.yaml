@@ -1,6 +1,6 @@
 {{- $labels := include "larder.labels" (list . "node") }}
 {{- $ports := include "larder.ports" . | fromYaml }}
-{{- $service := .Values.service | default dict }}
+{{- $service := .Values.service }}
 apiVersion: v1
 kind: Service
 metadata:

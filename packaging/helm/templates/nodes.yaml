@@ -19,7 +19,7 @@ spec:
   serviceName: {{ include "larder.name" $ }}-nodes
   # After a full restart no pod is ready before most keepers run.
   podManagementPolicy: Parallel
-  {{- if include "larder.applyRestarts" . }}
+  {{- if not .Values.nodes.rollingUpdate }}
   # `apply` restarts the pods, because Kubernetes would stop one while another is down.
   updateStrategy: {type: OnDelete{{ if not (include "larder.seesCluster" .) }}, rollingUpdate: null{{ end }}}
   {{- else }}

@@ -57,10 +57,20 @@
 {{- if and .Values.auth.existingSecret (not (include "larder.hasPassword" .)) }}
 {{- fail "auth.existingSecret needs auth.enabled." }}
 {{- end }}
-{{- if and (include "larder.hasProxy" .) (regexMatch `^v?0\.[1-4]($|[^0-9])` (toString .Values.image.tag)) }}
-{{- fail "haproxy.enabled needs Larder 0.5 or later. Raise image.tag." }}
-{{- end }}
 {{- $isLive := include "larder.seesCluster" . }}
+{{- /* Under another name, the nodes would get new volumes. */}}
+{{- if not (or $isLive .Chart.IsRoot .Values.fullnameOverride .Values.nameOverride) }}
+{{- fail "This rendering cannot see the cluster, so it cannot tell the name of a running cache, and another name would start an empty one. Set fullnameOverride, for an existing release to the present name of its Service." }}
+{{- end }}
+{{- if and .Release.IsUpgrade (not (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "larder.name" .))) }}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- $marks := .metadata.annotations | default dict }}
+{{- $isLarder := eq (dig "spec" "selector" "matchLabels" "app.kubernetes.io/name" "" .) "larder-node" }}
+{{- if and $isLarder (eq (get $marks "meta.helm.sh/release-name") $.Release.Name) (eq (dig "larder/chart" $.Chart.Name $marks) $.Chart.Name) }}
+{{- fail (printf "These values would replace the cache %s by an empty one called %s. Set fullnameOverride to %s." .metadata.name (include "larder.name" $) .metadata.name) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- if and $isLive .Release.IsInstall (include "larder.hasPassword" .) (has "nopass" (splitList " " .Values.auth.rules)) }}
 {{- fail "nopass in auth.rules has no effect. Set auth.enabled=false." }}
 {{- end }}
@@ -69,13 +79,7 @@
 {{- if and $misfit.problem .Release.IsInstall (or $isLive $misfit.isGrave) (not .Values.skipSizeCheck) }}
 {{- fail (print $misfit.problem " To go on as it is, set skipSizeCheck.") }}
 {{- end }}
-{{- if and (include "larder.leavesOldChart" .) (not .Values.nodes.rollingUpdate) }}
-{{- $status := (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "larder.name" .)).status }}
-{{- if and $status.readyReplicas (lt (int $status.readyReplicas) (int $status.replicas)) }}
-{{- fail "A pod is not ready, and in the first upgrade from 0.3 Kubernetes would stop a second one. Wait for it, or set nodes.rollingUpdate for this upgrade. Then run helm upgrade once more, which hands restarts over to apply." }}
-{{- end }}
-{{- end }}
-{{- if and .Values.networkPolicy.enabled (not .Values.networkPolicy.from) (has (dig "type" "" (default dict .Values.service)) (list "LoadBalancer" "NodePort")) }}
+{{- if and .Values.networkPolicy.enabled (not .Values.networkPolicy.from) (has .Values.service.type (list "LoadBalancer" "NodePort")) }}
 {{- fail "service.type asks for clients from outside, but the NetworkPolicy admits only this namespace. Name them in networkPolicy.from." }}
 {{- end }}
 {{- if and (not $isLive) (or (not .Values.nodes.existingSecret) (and (include "larder.hasPassword" .) (not .Values.auth.existingSecret))) }}

@@ -1,8 +1,6 @@
 {{- /* A generated value is looked up at each upgrade. The Secrets outlive the release, as the volumes that depend on them do. */}}
 {{- if and (include "larder.hasPassword" .) (not .Values.auth.existingSecret) }}
-{{- $present := lookup "v1" "Secret" .Release.Namespace (include "larder.authSecret" .) }}
-{{- $marks := dig "metadata" "annotations" dict $present }}
-{{- if or (not $present) (hasKey $marks "meta.helm.sh/release-name" | and (not (hasKey $marks "helm.sh/hook"))) }}
+{{- if not (lookup "v1" "Secret" .Release.Namespace (include "larder.authSecret" .)) }}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -10,20 +8,10 @@ metadata:
   {{- include "larder.metadata" (list $ "") | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
-{{- if not $present }}
     # A hook is no part of a revision, so no rollback brings this password back.
     helm.sh/hook: pre-install,pre-upgrade
 data:
   password: {{ randAlphaNum 32 | b64enc | quote }}
-{{- else }}
-    # The Secret of 0.3 stays in the release, or a rollback to 0.3 would fail. Helm deletes a field of `data` that a revision
-    # drops, so the password passes through `stringData` once.
-    larder/password: unmanaged
-{{- if not (hasKey $marks "larder/password") }}
-stringData:
-  password: {{ b64dec $present.data.password | toJson }}
-{{- end }}
-{{- end }}
 {{- end }}
 {{- end }}
 {{- if not .Values.nodes.existingSecret }}

@@ -65,7 +65,7 @@ enum Task {
     JsonDifferential(check::json_differential::Args),
     /// The time and the error of `larder keys` on five million keys.
     KeyPrefixes(check::key_prefixes::Args),
-    /// The compose file and the Kubernetes manifests in network namespaces; needs root.
+    /// The compose file in network namespaces; needs root.
     Manifests(check::manifests::Args),
     /// The blocks of the README and docs/ work as printed.
     Manual(check::manual::Args),

@@ -236,7 +236,7 @@ mod tests {
             let path = entry.unwrap().path();
             let name = path.file_name().unwrap().to_str().unwrap();
             // The peers' lists and the notes belong to no step.
-            if ["lints", "peers", "README.md", "valkey-suite.md"].contains(&name) {
+            if ["lints", "README.md", "valkey-suite.md"].contains(&name) {
                 continue;
             }
             let file = format!("tests/{name}{}", if path.is_dir() { "/file" } else { "" });

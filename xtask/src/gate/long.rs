@@ -228,7 +228,7 @@ pub const LONG: Tier = Tier {
         ),
         step(
             "manifests",
-            "the compose files and the Kubernetes manifests",
+            "the compose file",
             &[Need::Namespaces, Need::Haproxy],
             &[Check("manifests")],
         ).covering(&[paths::CONTAINERS]),

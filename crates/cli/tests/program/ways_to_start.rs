@@ -54,13 +54,7 @@ const ONE_PASSWORD: (&str, &str) =
     ("masteruser", "The file takes one password, for the user default.");
 const IMPLIED: (&str, &str) =
     ("cluster-require-secret", "It cannot start without the secret, which is then required.");
-const RELEASED_PORTS: (&str, &str) = (
-    "port forward-port reader-port sentinel-port sentinel-anonymous",
-    "Existing clients know its ports.",
-);
-const NO_BALANCER: (&str, &str) = ("forward-follow-primary", "Its clients connect to any node.");
-const COMPOSE_RECOMMENDED: Differences = &[ONE_PASSWORD, IMPLIED];
-const THREE_SHARDS: Differences = &[ONE_PASSWORD, IMPLIED, RELEASED_PORTS, NO_BALANCER];
+const COMPOSE: Differences = &[ONE_PASSWORD, IMPLIED];
 
 /// A plain `larder server`, and so the package and the images, keeps Redis's defaults in all of these.
 const SERVER: Differences = &[
@@ -80,13 +74,12 @@ const SERVER: Differences = &[
 ];
 
 /// The conditions in the chart's template that are false for a new release with the default values.
-const OFF_IN_CHART: [&str; 9] = [
+const OFF_IN_CHART: [&str; 8] = [
     "if $tls",
     ".Values.sentinel.enabled",
     ".Values.tier.enabled",
     "if not (include \"larder.hasPassword\"",
     "if not (include \"larder.hasVolume\"",
-    "if or (contains \"70%",
     "if regexMatch `^v?0",
     "if include \"larder.hasProxy\"",
     ".Values.memcached",
@@ -204,18 +197,12 @@ fn all_ways_to_start_have_the_recommended_options_and_users() {
     assert_options("the chart", &of_chart(), CHART);
     assert_eq!(chart_users(), advised);
 
-    for (file, key, deliberate) in [
-        ("compose-recommended.yaml", "command:", COMPOSE_RECOMMENDED),
-        ("compose.yaml", "command:", THREE_SHARDS),
-        ("kubernetes.yaml", "args:", THREE_SHARDS),
-    ] {
-        let raw = of_container(file, key);
-        assert_options(file, &raw, deliberate);
-        let config = raw.parse().unwrap();
-        assert!(config.requires_secret() && !config.requirepass.is_empty(), "{file}");
-        // With one password, the nodes and the tools log in as the user default too, so that user keeps all rights.
-        assert!(config.aclfile.is_none() && !raw.text().contains("\nuser "), "{file}");
-    }
+    let raw = of_container("compose.yaml", "command:");
+    assert_options("compose.yaml", &raw, COMPOSE);
+    let config = raw.parse().unwrap();
+    assert!(config.requires_secret() && !config.requirepass.is_empty());
+    // With one password, the nodes and the tools log in as the user default too, so that user keeps all rights.
+    assert!(config.aclfile.is_none() && !raw.text().contains("\nuser "));
     assert_options("larder server", &RawConfig::default(), SERVER);
 
     let up = Up::start(&folder, &format!("--port {port} --memcached-port {}", free_ports(3)));

@@ -1,4 +1,4 @@
-//! `cargo xtask check manifests`: the command lines and probes of the compose file and the Kubernetes manifests, run in network
+//! `cargo xtask check manifests`: the command lines and probes of the compose file, run in network
 //! namespaces. `cargo xtask check helm` does the same for the chart, with a real control plane. The scenarios
 //! are in tests/containers.
 
@@ -9,7 +9,7 @@ use larder_checks::Subject;
 
 use crate::foreign;
 
-const SCENARIOS: [&str; 5] = ["loopback", "compose", "recommended", "hostnames", "kubernetes"];
+const SCENARIOS: [&str; 3] = ["loopback", "compose", "hostnames"];
 
 #[derive(clap::Args)]
 pub struct Args {
