@@ -100,8 +100,8 @@ class Revalidations {
   async check(since, tags) {
     const { position, judge } = await this.#read(tags, []);
     if (since && since.epoch !== position.epoch) return { position, verdict: "expired", afterLoss: judge(0) };
-    // The pages of version 0.5 have no position. Every revalidation deletes them.
-    return { position, verdict: since ? judge(since.number) : "fresh" };
+    // Without a position, an entry may have missed a revalidation of its tags. Images have neither.
+    return { position, verdict: since ? judge(since.number) : tags.length ? "expired" : "fresh" };
   }
 
   /**
@@ -179,8 +179,7 @@ class Revalidations {
   /** @param {Map<string, number>} tags */
   async #invalidate(tags) {
     const fields = [...tags].flatMap(([tag, seconds]) => (seconds > 0 ? [staleField(tag), ` ${Math.ceil(clock() + seconds * 1000)}`] : [expiredField(tag), ""]));
-    // Only the entries of version 0.5 are indexed under EVERYTHING. Its instances know no stale marks, and may run beside this one.
-    const deleted = [...tags].map(([tag, seconds]) => (seconds > 0 ? EVERYTHING : tag));
+    const deleted = [...tags].flatMap(([tag, seconds]) => (seconds > 0 ? [] : [tag]));
     try {
       await Promise.all([this.record(fields), within(this.store.deleteIndexed(this.scoped(deleted)), 10 * this.times.requestTimeout)]);
     } catch (cause) {
