@@ -21,7 +21,7 @@
 //! | `inSync ID,ID...` | on a keeper: the nodes that had the data of their shards |
 //! | `grantMs N` | with keepers: the longest grant that this node may have given |
 //! | `votesWhileLoading 1` | all members know that a loading replica is no copy |
-//! | `writtenBy RELEASE` | the release that wrote the file, since 0.7 |
+//! | `writtenBy RELEASE` | the release that wrote the file |
 //! | `leftCluster 1` | this node was reset, and does not join its seeds |
 //! | `removedNodes ID,ID...` | nodes that an operator has removed |
 //!
@@ -69,7 +69,7 @@ pub struct NodesConf {
     pub in_sync: Vec<NodeId>,
     /// With keepers: for how long an answer of this node may bind it.
     pub grant_ms: Option<u64>,
-    /// All members know that a loading replica is no copy.
+    /// Without this mark, a node of 0.7 does not vote during its load.
     pub may_vote_while_loading: bool,
     /// This node was reset, and has not been added to a cluster since.
     pub left_cluster: bool,

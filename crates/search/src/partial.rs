@@ -6,7 +6,7 @@ use crate::fields::{Fields, size_of_fields};
 use crate::value::Value;
 use crate::wire::{Reader, Writer};
 
-/// Precedes a result whose reducers have their full state. Releases before 0.7 omit both where a query does not need them.
+/// The first byte of a result, which says that its reducers have their full state.
 const FULL: u8 = 2;
 
 /// One node's part of an answer.
@@ -75,13 +75,12 @@ impl Partial {
                 fields: input.list(|input| Some((input.bytes()?.into(), Value::decode(input)?)))?,
             })
         };
-        let marked = bytes.strip_prefix(&[FULL]);
-        let is_full = marked.is_some();
-        Reader::whole(marked.unwrap_or(bytes), "A shard's part of the result", |input| {
+        let marked = bytes.strip_prefix(&[FULL]).unwrap_or_default();
+        Reader::whole(marked, "A shard's part of the result", |input| {
             Some(Partial {
                 total: input.number()?,
                 rows: input.list(row)?,
-                groups: Groups::decode(input, is_full)?,
+                groups: Groups::decode(input)?,
             })
         })
     }

@@ -1,4 +1,4 @@
-//! The heartbeat extension on which the promises of failover rest. Releases before 0.6 neither send nor read it.
+//! The heartbeat extension on which the promises of failover rest.
 //!
 //! | Bytes | Content |
 //! |---|---|
@@ -7,7 +7,7 @@
 //! | 10..18 | Its offset |
 //! | 18..26 | The number of its roster, or 0 |
 //! | 26..34 | A digest of that roster |
-//! | 34..42 | Its grant in milliseconds, since 0.7 |
+//! | 34..42 | Its grant in milliseconds |
 //!
 //! Later versions may append fields.
 
@@ -62,8 +62,8 @@ impl FailoverNotice {
 
     pub(super) fn decode(payload: &[u8]) -> Option<FailoverNotice> {
         let (flags, rest) = payload.split_first_chunk()?;
-        let (known, later) = rest.as_chunks().0.split_first_chunk()?;
-        let [era, offset, number, digest] = known.map(u64::from_be_bytes);
+        let (known, _) = rest.as_chunks().0.split_first_chunk()?;
+        let [era, offset, number, digest, grant] = known.map(u64::from_be_bytes);
         let has = |bit: u16| u16::from_be_bytes(*flags) & bit != 0;
         Some(FailoverNotice {
             version: has(HAS_VERSION).then_some(Version { era: Era(era), offset }),
@@ -73,7 +73,7 @@ impl FailoverNotice {
             has_released_lease: has(HAS_RELEASED_LEASE),
             withholds_lease: has(WITHHOLDS_LEASE),
             roster: (number, digest),
-            grant_ms: later.first().and_then(|word| NonZeroU64::new(u64::from_be_bytes(*word))),
+            grant_ms: NonZeroU64::new(grant),
         })
     }
 }
@@ -87,10 +87,10 @@ mod tests {
     proptest! {
         #[test]
         fn a_notice_is_read_back_and_a_short_one_is_refused(
-            payload in proptest::collection::vec(any::<u8>(), 0..48),
+            payload in proptest::collection::vec(any::<u8>(), 0..56),
         ) {
             let notice = FailoverNotice::decode(&payload);
-            prop_assert_eq!(notice.is_some(), payload.len() >= 34);
+            prop_assert_eq!(notice.is_some(), payload.len() >= 42);
             prop_assert_eq!(notice.and_then(|it| FailoverNotice::decode(&it.encode())), notice);
         }
     }

@@ -240,7 +240,7 @@ pub struct Header {
     pub reads_extensions: bool,
     /// The sender reads [short](shorten) heartbeats. It says so in a byte that other servers leave empty and ignore.
     pub reads_short: bool,
-    /// The sender's release, in the other seven bits of that byte. Releases before 0.7 leave them empty.
+    /// The sender's release, in the other seven bits of that byte. Redis and Valkey leave them empty.
     pub release: Option<Release>,
     /// See [`status`].
     pub status: u8,

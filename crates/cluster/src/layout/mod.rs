@@ -80,7 +80,7 @@ pub struct Node {
     pub write_refusal: Option<String>,
     /// The addresses of its replicas that are more than a second behind.
     pub lagging_replicas: Option<String>,
-    /// What it says of its copy, if it is a replica in a cluster. Earlier releases and other products do not say.
+    /// What it says of its copy, if it is a replica in a cluster. Other products do not say.
     pub sync_state: Option<SyncState>,
     /// How long an fsync of its AOF takes, if that is unusually long.
     pub slow_fsync_ms: Option<u64>,
@@ -110,7 +110,7 @@ pub struct Node {
     pub certificate_days: Option<u64>,
     /// Its running loads, syncs, saves and slot moves.
     pub work: Vec<Work>,
-    /// `None` unless it has been inspected, and is a cluster node of Larder 0.7 or later.
+    /// `None` unless it has been inspected, and is a cluster node of Larder.
     pub databases: Option<Databases>,
     /// Its recent requests.
     pub traffic: Traffic,

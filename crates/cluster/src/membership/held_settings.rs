@@ -41,12 +41,12 @@ impl Core {
         })
     }
 
-    /// A member that is not known to run 0.7 or later. With `skips_failed`, one that has failed does not count.
+    /// A member that is not known to be Larder. With `skips_failed`, one that has failed does not count.
     #[must_use]
     pub fn member_before_0_7(&self, skips_failed: bool) -> Option<NodeId> {
         let members = self.members.others().filter(|node| !node.handshake);
         let mut members = members.filter(|node| !(skips_failed && node.is_failed()));
-        members.find(|node| node.knows_loading() != Some(true)).map(|node| node.id)
+        members.find(|node| node.upkeep.is_none()).map(|node| node.id)
     }
 
     pub(super) fn announce_summary(&mut self, summary: SettingsSummary, is_urgent: bool) {

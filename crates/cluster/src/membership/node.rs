@@ -263,11 +263,6 @@ impl Node {
         self.peer_flags & flags::REPLICA != 0 && self.reports(status::RECOVERING)
     }
 
-    /// Whether it runs 0.7 or later, if its heartbeats have shown that.
-    pub fn knows_loading(&self) -> Option<bool> {
-        self.upkeep.map(|_| self.failover.is_some_and(|it| it.grant_ms.is_some()))
-    }
-
     /// Whether this replica would stand for election, as far as that is known.
     pub const fn may_stand(&self) -> bool {
         !self.no_failover && (!self.reports(status::PRESENT) || self.reports(status::ELIGIBLE))

@@ -170,11 +170,6 @@ impl Core {
             notice.withholds_lease |= !is_answer && known.is_some_and(|it| it.withholds_lease);
             notice
         });
-        let is_current_release = notice.is_some_and(|it| it.grant_ms.is_some());
-        if about.upkeep.is_some() && node.knows_loading().unwrap_or(true) != is_current_release {
-            // nodes.conf says whether this node may vote during its next load.
-            self.save_soon();
-        }
         self.members.take_failover_notice(key, notice, self.now);
     }
 

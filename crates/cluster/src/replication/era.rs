@@ -37,7 +37,7 @@ pub struct Version {
 }
 
 impl Era {
-    /// The era of a history of this shard. `None` for other shards, other servers and earlier releases.
+    /// The era of a history of this shard. `None` for other shards, other servers and IDs that were stored without one.
     #[must_use]
     pub fn of(history: ReplicationId, shard: NodeId) -> Option<Era> {
         let digits = history.as_str().strip_prefix(&Era::prefix(shard))?;

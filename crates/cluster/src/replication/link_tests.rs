@@ -240,7 +240,7 @@ fn in_a_cluster_the_server_is_identified_before_psync() {
         node: node.expect("id"),
         history: history.expect("id"),
         restarted_at: Some(Offset(7)),
-        forks: None,
+        forks: std::iter::empty().collect(),
     };
     assert_eq!(
         reached(&format!("+NODE {ID} {OTHER} 7\r\n")),

@@ -42,8 +42,8 @@ pub struct PrimaryDescription {
     pub history: ReplicationId,
     /// The offset of the data that it started with. `None` if it became primary while it was running.
     pub restarted_at: Option<Offset>,
-    /// Where its history has left earlier ones. Releases before 0.6 do not say.
-    pub forks: Option<Forks>,
+    /// Where its history has left earlier ones.
+    pub forks: Forks,
 }
 
 /// The last version of an earlier era that a history contains.
@@ -84,7 +84,8 @@ impl PrimaryDescription {
             b"-" => None,
             offset => Some(Offset::parse(offset)?),
         };
-        let forks = (words.next() == Some(b"FORKS")).then(|| words.map_while(parse_fork).collect());
+        let forks =
+            (words.next() == Some(b"FORKS")).then(|| words.map_while(parse_fork).collect())?;
         Some(PrimaryDescription { node, history, restarted_at, forks })
     }
 }
@@ -96,9 +97,12 @@ impl fmt::Display for PrimaryDescription {
             Some(offset) => offset.fmt(f)?,
             None => f.write_str("-")?,
         }
-        let Some(Forks(forks)) = self.forks else { return Ok(()) };
         f.write_str(" FORKS")?;
-        forks.iter().flatten().try_for_each(|fork| write!(f, " {:x}:{}", fork.era.0, fork.offset))
+        self.forks
+            .0
+            .iter()
+            .flatten()
+            .try_for_each(|fork| write!(f, " {:x}:{}", fork.era.0, fork.offset))
     }
 }
 
@@ -115,14 +119,14 @@ mod tests {
             seed: u64,
             bits: [u8; 20],
             offset: Option<u32>,
-            forks: Option<Vec<(u64, u64)>>,
+            forks: Vec<(u64, u64)>,
             cut in 0..87usize,
         ) {
             let description = PrimaryDescription {
                 node: NodeId::random(&mut Rng::new(seed)),
                 history: ReplicationId::from_bits(bits),
                 restarted_at: offset.map(|offset| Offset(offset.into())),
-                forks: forks.map(|all| all.into_iter().map(|(era, offset)| Fork { era: Era(era), offset }).collect()),
+                forks: forks.into_iter().map(|(era, offset)| Fork { era: Era(era), offset }).collect(),
             };
             let text = description.to_string();
             prop_assert_eq!(PrimaryDescription::parse(text.as_bytes()), Some(description));

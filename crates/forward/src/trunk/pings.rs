@@ -14,8 +14,6 @@ const PONG_MS_MAX: i64 = 500;
 /// The state of the pings on one trunk. They are numbered from 1.
 #[derive(Default)]
 pub struct Pings {
-    /// The entry node has sent [`Frame::AnswersPings`].
-    pub(super) are_known: bool,
     sent: u64,
     answered: u64,
     /// Since when a pong is owed, counted from the last one.
@@ -28,13 +26,11 @@ pub struct Pings {
 }
 
 impl Pings {
-    pub(super) fn send(&mut self, now: Millis, out: &mut Buffer) -> Option<u64> {
-        self.are_known.then(|| {
-            self.sent += 1;
-            self.owed_since.get_or_insert(now);
-            Frame::Ping.encode(self.sent, out);
-            self.sent
-        })
+    pub(super) fn send(&mut self, now: Millis, out: &mut Buffer) -> u64 {
+        self.sent += 1;
+        self.owed_since.get_or_insert(now);
+        Frame::Ping.encode(self.sent, out);
+        self.sent
     }
 
     pub(super) fn note_pong(&mut self, ping: u64) {
@@ -48,10 +44,8 @@ impl Pings {
         }
         // A pong can be stale too. The limit grows, so that a node that is always slow gets through.
         let limit = SILENCE_MS_MIN << self.doubts.min(8);
-        if self.heard.replace(now).is_some_and(|heard| now.since(heard) >= limit)
-            && let Some(ping) = self.send(now, out)
-        {
-            (self.awaited, self.doubts) = (ping, self.doubts.saturating_add(1));
+        if self.heard.replace(now).is_some_and(|heard| now.since(heard) >= limit) {
+            (self.awaited, self.doubts) = (self.send(now, out), self.doubts.saturating_add(1));
         }
     }
 

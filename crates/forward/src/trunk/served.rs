@@ -100,8 +100,8 @@ impl Streams {
         streams
     }
 
-    /// Sends a ping, and returns its number; `None` if the entry node is too old to answer.
-    pub fn ping(&mut self, now: Millis) -> Option<u64> {
+    /// Sends a ping, and returns its number.
+    pub fn ping(&mut self, now: Millis) -> u64 {
         self.pings.send(now, &mut self.output)
     }
 
@@ -133,10 +133,7 @@ impl Streams {
                 Frame::Open => self.open(id)?,
                 Frame::Ping => Frame::Pong.encode(id, &mut self.output),
                 Frame::Pong => self.take_pong(id),
-                Frame::AnswersPings => {
-                    self.pings.are_known = true;
-                    Frame::OffersSequence.encode(id, &mut self.output);
-                }
+                Frame::AnswersPings => Frame::OffersSequence.encode(id, &mut self.output),
                 _ => self.take(id, frame)?,
             }
         }
@@ -349,9 +346,7 @@ mod tests {
         };
         let (streams, data) = (&mut Streams::default(), [1, 2].map(|id| (id, Frame::Data(b"x"))));
         arrive(streams, 0, &[(1, Frame::Open), (2, Frame::Open)]);
-        assert_eq!(arrive(streams, 5000, &data), [Some(1); 2]);
-        assert!(streams.unsent().is_empty());
-        arrive(streams, 5000, &[(0, Frame::AnswersPings)]);
+        arrive(streams, 0, &[(0, Frame::AnswersPings)]);
         assert_eq!(arrive(streams, 10_000, &data), [Some(0); 2]);
         assert_eq!(arrive(streams, 15_000, &[(1, Frame::Pong)]), [Some(0); 2]);
         let news = [(1, Frame::GivenUp), (2, Frame::Pong)];

@@ -167,9 +167,9 @@ impl Groups {
         });
     }
 
-    pub fn decode(input: &mut Reader<'_>, is_full: bool) -> Option<Groups> {
-        let state = |input: &mut Reader<'_>| State::decode(input, is_full);
-        let states = input.list(|input| Some((input.list(Value::decode)?, input.list(state)?)))?;
+    pub fn decode(input: &mut Reader<'_>) -> Option<Groups> {
+        let states =
+            input.list(|input| Some((input.list(Value::decode)?, input.list(State::decode)?)))?;
         Some(Groups { states: states.into_iter().collect(), bytes: 0 })
     }
 }

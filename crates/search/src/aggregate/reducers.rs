@@ -221,22 +221,19 @@ impl State {
         });
     }
 
-    pub fn decode(input: &mut Reader<'_>, is_full: bool) -> Option<State> {
+    pub fn decode(input: &mut Reader<'_>) -> Option<State> {
         let moments =
             Moments { count: input.number()?, number: input.float()?, squares: input.float()? };
         let distinct = input.list(Value::decode)?.into_iter().collect();
-        let mut state = State { moments, distinct, ..State::default() };
-        if is_full {
-            state.numbers = input.list(Reader::float)?;
-            let first = |input: &mut Reader<'_>| {
-                Some(First {
-                    by: Value::decode(input)?,
-                    place: input.bytes()?,
-                    value: Value::decode(input)?,
-                })
-            };
-            state.first = input.list(first)?.pop().map(Box::new);
-        }
-        Some(state)
+        let numbers = input.list(Reader::float)?;
+        let first = |input: &mut Reader<'_>| {
+            Some(First {
+                by: Value::decode(input)?,
+                place: input.bytes()?,
+                value: Value::decode(input)?,
+            })
+        };
+        let first = input.list(first)?.pop().map(Box::new);
+        Some(State { moments, distinct, numbers, first })
     }
 }

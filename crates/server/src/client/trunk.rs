@@ -88,7 +88,7 @@ impl Trunk {
     }
 
     /// See [`Streams::ping`].
-    pub fn ping(&self, now: Millis) -> Option<u64> {
+    pub fn ping(&self, now: Millis) -> u64 {
         self.put_on_agenda();
         self.streams.lock().ping(now)
     }

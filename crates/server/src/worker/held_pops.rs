@@ -38,8 +38,8 @@ impl Worker {
             waiter.as_ref().filter(|it| it.entry.command.rules.undo != Undo::Nothing)
             && let Some(client) = state.client(token)
             && let Some(Multiplexed::Stream(stream)) = &client.connection.multiplexed
-            && let Some(ping) = stream.trunk.ping(self.now)
         {
+            let ping = stream.trunk.ping(self.now);
             let (waiter, trunk) = (Arc::clone(waiter), Arc::clone(&stream.trunk));
             return self.trunks.held_pops.push(HeldPop { token, reply, waiter, trunk, ping });
         }

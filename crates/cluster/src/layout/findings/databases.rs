@@ -66,14 +66,14 @@ pub(super) const KINDS: &[Kind] = &[
         name: "databases_differ",
         verdict: Verdict::AtRisk,
         meaning: "Some nodes do not know all unsharded databases, so no slot can move.",
-        cure: "Upgrade those nodes to Larder 0.7, or cure the finding about their settings.",
+        cure: "Replace those nodes by Larder, or cure the finding about their settings.",
         find: Find::Once(|layout| {
             let all = layout.unsharded();
             let nodes = layout.names_of(|node| {
                 node.health == Health::Up && node.databases.unwrap_or_default().unsharded != all
             })?;
             Some(format!(
-                "Not all of the unsharded databases ({all}) are known on {nodes}. Those nodes need Larder 0.7 and the cluster's settings."
+                "Not all of the unsharded databases ({all}) are known on {nodes}. Those nodes need Larder and the cluster's settings."
             ))
         }),
     },

@@ -65,7 +65,7 @@ impl Core {
         Timers::new(self.timeout().min(self.detection.availability.grants.shortest).unsigned_abs())
     }
 
-    /// A node has answered a ping that was sent at `asked`. Releases before 0.7 state no grant.
+    /// A node has answered a ping that was sent at `asked`.
     pub(super) fn take_grant(&mut self, key: NodeKey, asked: Millis) {
         let Some(node) = self.members.get_linked_mut(key) else { return };
         let notice = node.failover.filter(|_| !flaws::has(Flaw::LeaseIgnoresGrant));

@@ -141,8 +141,7 @@ impl Core {
 
     /// Whether the keepers end this primary's lease before they choose another, so that it need not stop for every candidate.
     pub(in crate::membership) fn is_fenced_by_keepers(&self) -> bool {
-        let knows_rule = |node: &Node| node.key == self.members.me.key || node.failover.is_some();
-        self.own_keepers().next().is_some() && self.own_keepers().all(knows_rule)
+        self.own_keepers().next().is_some()
     }
 
     /// Whether this primary's pings have been without an answer from a majority for a whole lease. It may still hear the keepers.
@@ -221,16 +220,15 @@ impl Core {
     }
 
     fn has_grant_ended(&self, primary: &Node) -> bool {
-        // Such a primary would count this node's answers all the same, so waiting would gain nothing.
-        let is_of_earlier_release = primary.failover.is_none() && primary.upkeep.is_some()
-            || primary.offset.is_some() && !primary.reports(status::PRESENT);
+        // Redis and Valkey count this node's answers all the same, so waiting would gain nothing.
+        let is_other_product = primary.offset.is_some() && !primary.reports(status::PRESENT);
         let is_refused = |at| !primary.is_ok() || self.since(at) > CRASH_MS;
         let has_ended = (primary.hung_up.is_some() || primary.data_received.is_none())
             && primary.inbound.is_none()
             && (primary.refused.is_some_and(is_refused)
                 || primary.no_address && primary.is_failed());
         primary.key == self.members.me.key
-            || is_of_earlier_release
+            || is_other_product
             || has_ended
             || primary.granted.is_none_or(|at| self.since(at) > self.honoured_grant())
             || flaws::has(Flaw::SuccessorIgnoresLease)

@@ -38,7 +38,7 @@ pub(in crate::membership) struct Link {
     /// Both addresses of an inbound link: the peer's and the own one.
     pub addresses: Option<(IpAddr, IpAddr)>,
     reader: FrameReader,
-    /// The peer has said on this link that it reads short heartbeats. After a restart it may be an older program.
+    /// The peer has said on this link that it reads short heartbeats. After a restart it may be Redis or Valkey.
     reads_short: bool,
     /// Pings sent and answers received, on an outbound link.
     pub pings: u64,

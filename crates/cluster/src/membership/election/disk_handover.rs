@@ -16,10 +16,8 @@ const DRAIN_MS: i64 = 400;
 
 const FAULTY_TICKS_MIN: u32 = 4;
 
-/// Releases before 0.6 say only whether their disk has worked for a while.
 fn can_vote(node: &Node) -> bool {
-    let has_worked = node.services.is_none_or(|it| it.disk_works != Some(false));
-    node.failover.map_or(has_worked, |notice| notice.can_vote)
+    node.failover.is_none_or(|notice| notice.can_vote)
 }
 
 impl Core {

@@ -88,7 +88,7 @@ impl Core {
         }
     }
 
-    /// Orders the copies of two nodes of one shard. Without keepers, and beside earlier releases, their offsets decide.
+    /// Orders the copies of two nodes of one shard. Without keepers, and beside Redis or Valkey, their offsets decide.
     pub(in crate::membership) fn compare_copies(&self, one: &Node, other: &Node) -> Ordering {
         let offset = |node: &Node| match node.key == self.members.me.key {
             true => self.shard_offset(),

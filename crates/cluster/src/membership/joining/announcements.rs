@@ -13,8 +13,6 @@ impl Core {
         self.search_seeds();
         self.end_old_inquiries();
         if self.is_review_due() {
-            let knows_loading = self.may_vote_while_loading();
-            self.keepers.set_knew_loading(knows_loading);
             self.review_roster();
             self.review_rescue();
             self.review_removals();

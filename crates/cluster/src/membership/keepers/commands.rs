@@ -178,7 +178,7 @@ impl Core {
             let why = if node.handshake || !node.is_ok() || node.offset.is_none() {
                 "does not answer. Start it, or remove it with CLUSTER FORGET"
             } else if !node.reports(status::PRESENT) {
-                "is Redis, Valkey or an older Larder. Upgrade it, or remove it from the cluster"
+                "is not known to be Larder. Replace it, or remove it from the cluster"
             } else {
                 return None;
             };

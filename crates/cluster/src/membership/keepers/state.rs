@@ -26,8 +26,6 @@ pub(in crate::membership) struct Keepers {
     pub(super) chore: Option<Request>,
     /// The mode that this node restores after its rescue.
     pub(super) rescued_mode: Option<Mode>,
-    /// At the last review, or according to nodes.conf, all members knew what a loading node is.
-    pub(super) knew_loading: bool,
 }
 
 /// A command that waits for the keepers.
@@ -52,7 +50,6 @@ impl Keepers {
             pending: Vec::new(),
             chore: None,
             rescued_mode: None,
-            knew_loading: false,
         }
     }
 
@@ -72,14 +69,6 @@ impl Keepers {
         &self.frozen
     }
 
-    pub const fn knew_loading(&self) -> bool {
-        self.knew_loading
-    }
-
-    pub const fn set_knew_loading(&mut self, knew_loading: bool) {
-        self.knew_loading = knew_loading;
-    }
-
     pub fn take_report(&mut self, now: Millis, report: &Report) {
         self.agent.take_report(now, report);
     }
@@ -97,7 +86,6 @@ impl Keepers {
     /// The agent gets its roster only when it starts, because it needs the restored nodes.
     pub const fn restore(&mut self, conf: &NodesConf) {
         self.rescued_mode = conf.rescued_mode;
-        self.knew_loading = conf.may_vote_while_loading;
     }
 
     /// Notes the agent's newest roster as applied, and returns the one before.

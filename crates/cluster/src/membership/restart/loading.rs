@@ -4,8 +4,7 @@
 //! a crash. Only that one judges the data: the first leaves the life, the shutdown note and the synced history as they are.
 //!
 //! A loading node is no copy. It does not lead, and it vouches for nobody. Because its own data may be newer, it does not answer a
-//! primary that has restarted, and in its own shard it votes only for a replica that is known to have at least as much. Clients are told that it has failed. Releases before 0.7 would take it for an empty replica, so
-//! nodes.conf says whether all members know better.
+//! primary that has restarted, and in its own shard it votes only for a replica that is known to have at least as much. Clients are told that it has failed.
 
 use larder_base::time::Millis;
 
@@ -26,8 +25,7 @@ impl Core {
     #[must_use]
     pub fn while_loading(settings: Settings, start: Start, now: Millis) -> Option<Core> {
         let conf = NodesConf::parse(start.nodes_conf.as_deref()?).ok()??;
-        let is_allowed = conf.may_vote_while_loading;
-        let core = is_allowed.then(|| Core::begin(settings, start, Some(conf), now, true))?;
+        let core = Core::begin(settings, start, Some(conf), now, true);
         (!core.has_stopped_voting() && core.members.me.keeper == Some(true)).then_some(core)
     }
 
@@ -111,12 +109,5 @@ impl Core {
     pub(in crate::membership) fn has_loading_copy(&self) -> bool {
         let shard = self.members.me.about.shard_id;
         self.members.others().any(|it| it.is_loading() && it.is_ok() && it.about.shard_id == shard)
-    }
-
-    /// Whether all members know what a loading node is. Those that have not said so lately count as they did before.
-    pub(in crate::membership) fn may_vote_while_loading(&self) -> bool {
-        let mut members = self.members.others().filter(|node| !node.handshake);
-        self.has_keepers()
-            && members.all(|node| node.knows_loading().unwrap_or(self.keepers.knew_loading()))
     }
 }

@@ -136,7 +136,7 @@ impl Core {
             node: self.members.me.id,
             history: history.ok_or(NotReady::Recovering)?,
             restarted_at: self.restart.recovery.map(|recovery| Offset(recovery.offset)),
-            forks: Some(self.data.ancestors.iter().filter_map(fork).collect()),
+            forks: self.data.ancestors.iter().filter_map(fork).collect(),
         })
     }
 

@@ -67,12 +67,9 @@ impl Core {
     fn vouch(&mut self) {
         let word_for = |node: &Node| {
             let primary = self.members.get(node.primary()?)?;
-            // Since 0.6, the replica decides how long to wait.
-            let wait = if node.failover.is_some() { 0 } else { self.timers().revival() };
-            let stays_away = matches!(primary.health, Health::Failed(at) if self.since(at) >= wait);
-            let understands = node.services?.disk_works.is_some();
+            let stays_away = matches!(primary.health, Health::Failed(_));
             let term = self.keepers.agent().roster()?.led_by(primary.id)?.term;
-            (stays_away && understands && self.restart.shard_restart.in_sync.contains_key(&node.id))
+            (stays_away && self.restart.shard_restart.in_sync.contains_key(&node.id))
                 .then_some((node.key, term))
         };
         let words: Vec<(NodeKey, u64)> = self.members.all().filter_map(word_for).collect();

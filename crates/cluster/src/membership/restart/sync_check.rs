@@ -178,7 +178,7 @@ impl Core {
     /// Whether a full sync would delete writes that the primary lacks, or may lack.
     #[must_use]
     pub fn may_hold_lost_writes(&self) -> bool {
-        // Without keepers, and beside earlier releases, flags stand in for the comparison.
+        // Without keepers, and for a history without an era, flags stand in for the comparison.
         let by_flags = || {
             let notice = self.followed_node().and_then(|it| it.services);
             self.election.was_primary() && notice.is_some_and(|it| it.took_over_behind)
@@ -196,7 +196,7 @@ impl Core {
         let applies = self.keepers.agent().last_roster().is_some()
             && !self.is_guarded()
             && !flaws::has(Flaw::LostWritesAreJudgedByFlags);
-        let (forks, own) = primary.forks.zip(self.own_version()).filter(|_| applies)?;
+        let (forks, own) = (primary.forks, self.own_version().filter(|_| applies)?);
         // Heartbeats, and a handover between them, are no writes.
         let needed = self.data.quiet_since.map_or(own.offset, |since| since.min(own.offset));
         let shared = self.data.ancestors.iter().filter(|ended| ended.offset.0 >= needed);

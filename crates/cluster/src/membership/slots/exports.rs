@@ -34,7 +34,7 @@ impl Core {
         node.is_some_and(|node| node.reports(status::PRESENT))
     }
 
-    /// Whether a target can be told the ages and use counts of the keys. That came with the release that sends notices on failover.
+    /// Whether a target can be told the ages and use counts of the keys. Only Larder can, and only Larder sends notices on failover.
     #[must_use]
     pub fn takes_key_usage(&self, target: NodeId) -> bool {
         let node = self.members.key_of(target).and_then(|key| self.members.get(key));
