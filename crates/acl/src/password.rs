@@ -16,20 +16,9 @@ impl Digest {
 
     /// Reads 64 hex digits in lower case.
     pub fn parse(text: &[u8]) -> Option<Digest> {
-        let digit = |byte: u8| match byte {
-            b'0'..=b'9' => Some(byte - b'0'),
-            b'a'..=b'f' => Some(byte - b'a' + 10),
-            _ => None,
-        };
         let mut digest = [0; 32];
-        if text.len() != 2 * digest.len() {
-            return None;
-        }
-        for (byte, pair) in digest.iter_mut().zip(text.chunks_exact(2)) {
-            let &[high, low] = pair else { return None };
-            *byte = digit(high)? << 4 | digit(low)?;
-        }
-        Some(Digest(digest))
+        hex::decode_to_slice(text, &mut digest).ok()?;
+        (!text.iter().any(u8::is_ascii_uppercase)).then_some(Digest(digest))
     }
 
     /// Whether both are equal, in a time that does not depend on where they differ.
@@ -41,7 +30,7 @@ impl Digest {
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 

@@ -33,7 +33,6 @@ const OF_APPLICATIONS: &[&str] = &[
     "cluster-allow-reads-when-down",
     "cluster-require-full-coverage",
     "extended-redis-compatibility",
-    "forward-close-on-unknown",
     "forward-rename-across-slots",
     "forward-split-transactions",
     "forward-timeout",
@@ -71,7 +70,6 @@ const OF_ENCODING: &[&str] = &[
     "stream-node-max-bytes",
     "stream-node-max-entries",
     "value-compression",
-    "value-compression-min-size",
     "zset-max-listpack-entries",
     "zset-max-listpack-value",
 ];

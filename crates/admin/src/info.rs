@@ -242,7 +242,7 @@ impl Info {
         node.certificate_days = self.number("tls_expires_in_seconds").map(|it| it / 86_400);
     }
 
-    /// Releases before 0.6 do not notice that their file was replaced, so the version counts too.
+    /// A container keeps its file during an upgrade, so the version counts too.
     fn has_old_program(&self) -> bool {
         let own = version_numbers(self.text("larder_version"));
         self.text("executable_replaced") == "1"
@@ -250,8 +250,7 @@ impl Info {
     }
 
     fn can_unshard(&self) -> bool {
-        self.text("cluster_enabled") == "1"
-            && version_numbers(self.text("larder_version")) >= vec![0, 7]
+        self.text("cluster_enabled") == "1" && !self.text("larder_version").is_empty()
     }
 
     /// The databases whose keys are all routed by slot 0.
@@ -319,7 +318,7 @@ impl Info {
         self.number("maxmemory").filter(|limit| *limit != 0)
     }
 
-    /// The memory of the node's machine. Nodes before 0.6 do not report the lower limit of their container.
+    /// The memory of the node's machine. Redis and Valkey do not report the lower limit of their container.
     pub(crate) fn machine_memory(&self) -> Option<u64> {
         let bytes = self.number("usable_system_memory").or(self.number("total_system_memory"));
         bytes.filter(|bytes| *bytes > 0)

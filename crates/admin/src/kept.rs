@@ -44,11 +44,6 @@ impl Info {
         KeptFigures { keys, bytes, bytes_without_ttl: bytes.saturating_sub(grouped), share }
     }
 
-    /// Whether the node runs a release whose key groups have `keep`, but not yet `evict`.
-    pub(crate) fn lacks_evict(&self) -> bool {
-        self.text("larder_version").starts_with("0.5.")
-    }
-
     /// The keys that the node cannot evict, if they will soon fill it.
     #[must_use]
     pub fn mostly_unevictable(&self) -> Option<Unevictable> {

@@ -21,6 +21,7 @@ pub mod slot_set;
 mod slot_table;
 pub mod sort;
 pub mod time;
+pub mod url;
 
 pub use databases::DatabaseSet;
 pub use hash::KeyHasher;

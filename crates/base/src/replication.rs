@@ -44,13 +44,9 @@ impl ReplicationId {
     /// The id with these random bits.
     #[must_use]
     pub fn from_bits(bits: [u8; 20]) -> ReplicationId {
-        const DIGITS: &[u8; 16] = b"0123456789abcdef";
         let mut text = [b'0'; 40];
-        for (pair, byte) in text.chunks_exact_mut(2).zip(bits) {
-            for (digit, value) in pair.iter_mut().zip([byte >> 4, byte & 15]) {
-                *digit = DIGITS.get(usize::from(value)).copied().unwrap_or(b'0');
-            }
-        }
+        // It fails only for another length.
+        let _ = hex::encode_to_slice(bits, &mut text);
         ReplicationId(text)
     }
 

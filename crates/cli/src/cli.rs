@@ -22,6 +22,7 @@ use larder_admin::{Access, Address, Cause, Value};
 use larder_commands::rules::Merge;
 use larder_protocol::split_words;
 use larder_server::config::REDIS_VERSION;
+use larder_server::config::text;
 
 use crate::{complain, login};
 pub use arguments::{AS_REDIS_CLI, Arguments, alternative};
@@ -134,7 +135,7 @@ fn repeat(console: &mut Console, words: &[Vec<u8>], arguments: &Arguments) -> u8
 /// Goes on after an error reply, and stops at anything else that fails.
 fn run_lines(console: &mut Console) -> u8 {
     let mut worst = 0;
-    for (number, line) in (1..).zip(io::stdin().lock().split(b'\n')) {
+    for (number, line) in (1..).zip(io::BufReader::new(text::reader(io::stdin())).split(b'\n')) {
         let words = line.map_err(|error| error.to_string()).and_then(|line| {
             let is_comment = line.trim_ascii_start().starts_with(b"#");
             split_words(if is_comment { b"" } else { &line }).ok_or("a quote is not closed".into())

@@ -10,8 +10,8 @@ use larder_persist::aof::set::TEMPORARY;
 use larder_persist::folder::{DIVERGED, UNLOADED};
 
 use crate::cluster::console;
+use crate::display::plural;
 use crate::keys::bytes;
-use crate::up::plural;
 
 #[derive(clap::Args)]
 #[command(

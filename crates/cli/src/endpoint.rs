@@ -4,7 +4,7 @@
 use std::str::FromStr;
 
 use larder_admin::Address;
-use percent_encoding::percent_decode_str;
+use larder_base::url::{Login, Url};
 
 /// The port of an address that names none.
 pub const DEFAULT_PORT: u16 = 6379;
@@ -15,16 +15,7 @@ pub struct Endpoint {
     pub address: Address,
     pub db: Option<u32>,
     pub is_tls: bool,
-    user_info: UserInfo,
-}
-
-/// The part of a URL before the `@`.
-#[derive(Clone, PartialEq, Eq)]
-enum UserInfo {
-    Missing,
-    /// A single word without a colon, which may be a user or a password.
-    Word(String),
-    Both(Credentials),
+    user_info: Login,
 }
 
 /// The user and the password of a URL.
@@ -39,18 +30,18 @@ impl Endpoint {
     /// from elsewhere.
     pub fn credentials(&self, has_other_password: bool) -> Credentials {
         match self.user_info.clone() {
-            UserInfo::Missing => Credentials::default(),
-            UserInfo::Word(user) if has_other_password => {
+            Login::Missing => Credentials::default(),
+            Login::Word(user) if has_other_password => {
                 Credentials { user: Some(user), password: None }
             }
-            UserInfo::Word(password) => Credentials { user: None, password: Some(password) },
-            UserInfo::Both(credentials) => credentials,
+            Login::Word(password) => Credentials { user: None, password: Some(password) },
+            Login::Both(user, password) => Credentials { user, password: Some(password) },
         }
     }
 
     /// Whether it names a user or a password.
     pub fn has_credentials(&self) -> bool {
-        self.user_info != UserInfo::Missing
+        self.user_info != Login::Missing
     }
 
     /// Whether one login can serve both. An address without credentials takes those of the other.
@@ -71,57 +62,28 @@ impl FromStr for Endpoint {
             return Err("An address with a login is a URL, and begins with redis://.".to_owned());
         }
         let address = text.parse().map_err(|error| format!("{error}, or a redis:// URL."))?;
-        Ok(Endpoint { address, db: None, is_tls: false, user_info: UserInfo::Missing })
+        Ok(Endpoint { address, db: None, is_tls: false, user_info: Login::Missing })
     }
 }
 
-/// The errors quote no part of the URL: in a mistyped one, any part may be the password.
 fn parse_url(scheme: &str, rest: &str) -> Result<Endpoint, &'static str> {
-    let is_tls = match scheme.to_ascii_lowercase().as_str() {
-        "redis" | "valkey" | "larder" => false,
-        "rediss" | "valkeys" | "larders" => true,
-        _ => return Err("must begin with redis://, or with rediss:// for TLS"),
-    };
-    // Splitting at the last @ also accepts passwords whose reserved characters are not encoded.
-    let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
-    let has_query = |text: &str| text.split_once('?').is_some_and(|(_, it)| it.contains('='));
-    if rest.contains(['?', '#']) || has_query(login) {
+    // An option's value may hold an @, and would then be taken for the host.
+    let (login, server) = rest.rsplit_once('@').unwrap_or(("", rest));
+    if server.contains(['?', '#']) || login.split_once('?').is_some_and(|(_, it)| it.contains('='))
+    {
         return Err("takes no ?options; use the command's flags, and write ? in a password as %3F");
     }
-    let (server, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let Url { is_tls, is_sentinel, login, servers, path } = Url::parse(scheme, rest)?;
+    let address = match servers.as_slice() {
+        _ if is_sentinel => Err("must begin with redis://, or with rediss:// for TLS"),
+        [server] => server.parse().map_err(|_| "needs a host, and a port from 1 to 65535"),
+        _ => Err("names several servers; name one, and the others are found"),
+    }?;
     let db = match path {
         "" => None,
         _ => Some(path.parse().map_err(|_| "may end only with a database number, such as /0")?),
     };
-    let user_info = match login.split_once(':') {
-        None if login.is_empty() => UserInfo::Missing,
-        Some(("", "")) => UserInfo::Missing,
-        None => UserInfo::Word(decode(login)?),
-        Some((user, password)) => UserInfo::Both(Credentials {
-            user: Some(decode(user)?).filter(|user| !user.is_empty()),
-            password: Some(decode(password)?),
-        }),
-    };
-    Ok(Endpoint { address: parse_server(server)?, db, is_tls, user_info })
-}
-
-fn parse_server(server: &str) -> Result<Address, &'static str> {
-    if server.contains(',') {
-        return Err("names several servers; name one, and the others are found");
-    }
-    let has_port = server.contains(':') && !server.ends_with(']');
-    if !server.starts_with('[') && server.matches(':').count() > 1 {
-        return Err("needs brackets around an IPv6 address, such as [::1]:6379");
-    }
-    let server = if has_port { server.to_owned() } else { format!("{server}:{DEFAULT_PORT}") };
-    let address: Address =
-        server.parse().map_err(|_| "needs a host, and a port from 1 to 65535")?;
-    Ok(Address::new(decode(&address.host)?, address.port))
-}
-
-fn decode(text: &str) -> Result<String, &'static str> {
-    let decoded = percent_decode_str(text).decode_utf8();
-    decoded.map(String::from).map_err(|_| "is not UTF-8 after decoding; write % itself as %25")
+    Ok(Endpoint { address, db, is_tls, user_info: login })
 }
 
 /// Masks the login and the query of each URL in a message. A URL that was taken for a path may have lost a slash.

@@ -1,5 +1,6 @@
 //! `larder geo`: the arguments and the output of the commands for active-active regions. The crate `admin` does the work.
 
+pub mod expected;
 mod profiles;
 pub mod record;
 

@@ -18,7 +18,7 @@ use larder_import::{
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::cluster::console::{self, Conduct};
-use crate::up::plural;
+use crate::display::plural;
 use crate::{complain, finish};
 use sides::Logins;
 

@@ -4,12 +4,14 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use comfy_table::CellAlignment;
 use larder_admin::keys::{Census, DEPTH_MAX, Extent, IDLE_BOUNDS, Progress, Request, Row};
 use larder_admin::{Address, Error};
+use unicode_width::UnicodeWidthStr;
 
 use crate::cluster::console::{self, say};
+use crate::display::{self, padding, plural};
 use crate::login::{self, Login};
-use crate::up::plural;
 
 /// A longer prefix does not widen the column for all rows.
 const PREFIX_WIDTH_MAX: usize = 60;
@@ -163,17 +165,15 @@ fn table(census: &Census) -> Vec<String> {
         "" => "(empty name)".to_owned(),
         prefix => format!("{}{prefix}", "  ".repeat(row.depth)),
     };
-    let mut lines: Vec<String> =
-        ["PREFIX".into()].into_iter().chain(rows.iter().map(name)).collect();
-    let width = |cells: &[String]| cells.iter().map(|it| it.chars().count()).max().unwrap_or(0);
-    let first = width(&lines).min(PREFIX_WIDTH_MAX);
-    lines.iter_mut().for_each(|line| *line = format!("{line:first$}"));
-    for Column { title, cell, .. } in columns.into_iter().filter(|column| column.is_shown) {
-        let cells: Vec<String> = [title.into()].into_iter().chain(rows.iter().map(cell)).collect();
-        let width = width(&cells);
-        lines.iter_mut().zip(cells).for_each(|(line, cell)| *line += &format!("  {cell:>width$}"));
-    }
-    lines
+    let names: Vec<String> = ["PREFIX".into()].into_iter().chain(rows.iter().map(name)).collect();
+    let width = names.iter().map(|it| it.width()).max().unwrap_or(0).min(PREFIX_WIDTH_MAX);
+    let shown = || columns.iter().filter(|column| column.is_shown);
+    let mut cells: Vec<Vec<String>> = vec![shown().map(|it| it.title.to_owned()).collect()];
+    cells.extend(rows.iter().map(|row| shown().map(|it| (it.cell)(row)).collect()));
+    let figures = display::table(&cells, CellAlignment::Right);
+    let line =
+        |(name, figures): (&String, &str)| format!("{name}{}  {figures}", padding(name, width));
+    names.iter().zip(figures.lines()).map(line).collect()
 }
 
 fn notes(census: &Census) -> Vec<String> {

@@ -10,6 +10,7 @@ mod cluster;
 mod commands;
 mod container;
 mod discard_aof;
+mod display;
 mod endpoint;
 mod geo;
 mod hints;
@@ -46,7 +47,7 @@ use larder_server::startup::memcached::AsMemcached;
 #[global_allocator]
 static ALLOCATOR: alloc::Counting = alloc::Counting;
 
-/// The exit status of `larder server` if another program has one of its ports, or a peer is too old. packaging/larder.service does not
+/// The exit status of `larder server` if another program has one of its ports. packaging/larder.service does not
 /// restart it then.
 const BAD_CONFIGURATION: u8 = 78;
 

@@ -174,7 +174,9 @@ pub fn sample_config() -> String {
     );
     for (theme, rows) in options::THEMES {
         // The reader wants to change something: options without effect would only be in the way.
-        let mut rows = rows.iter().filter(|row| !row.hidden && row.support == Support::Supported);
+        let mut rows = rows
+            .iter()
+            .filter(|row| !row.hidden && !row.is_internal && row.support == Support::Supported);
         let Some(first) = rows.next() else { continue };
         text += &format!("\n######## {theme}\n");
         for row in std::iter::once(first).chain(rows) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use larder_admin::{Access, Address, Pool};
 use larder_net::TlsConfig;
 use larder_server::config::folder::{Draft, PRIVATE};
+use larder_server::config::text::decode_string;
 use serde::{Deserialize, Serialize};
 
 use crate::password_file;
@@ -62,7 +63,7 @@ pub struct State {
 pub struct Machine {
     pub host: String,
     pub zone: String,
-    /// It holds no data. The field is left out otherwise, so that earlier releases can read the profile.
+    /// It holds no data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_witness: bool,
 }
@@ -210,7 +211,7 @@ pub fn random_secret() -> Result<String, String> {
 }
 
 fn read_optional(path: &Path) -> Result<Option<String>, String> {
-    match fs::read_to_string(path) {
+    match fs::read(path).and_then(|file| decode_string(&file).map_err(std::io::Error::other)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => {
             result.map(Some).map_err(|error| format!("Can't read {}: {error}", path.display()))

@@ -36,13 +36,13 @@ pub use choice::{check_default_port, meant_cluster};
 use folder::Stored;
 pub use folder::ports_in;
 use layout::Layout;
-pub use layout::plural;
 use options::Options;
 pub use process::end_with_parent;
 use process::{Process, say};
 use record::Claim;
 pub use record::Running;
 
+use crate::display::plural;
 use crate::endpoint::DEFAULT_PORT;
 use crate::profile::Profile;
 use crate::tls_init;

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use larder_base::url::{Login, Url};
+
 use crate::bounds::{bounded, fraction};
 use crate::error::{Error, Result};
 
@@ -107,43 +109,35 @@ impl Config {
     /// `ACL LOG`, so prefer `redis://:password@host`.
     pub fn new(url: &str) -> Result<Self> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("redis", url));
-        let (login, rest) = rest.rsplit_once('@').map_or((None, rest), |(a, b)| (Some(a), b));
-        if rest.contains('?') {
-            // The query is not quoted: other clients take a password there.
-            return Err(Error::config("a URL takes no ?options: use the methods of Config"));
+        let wrong = |reason| Error::config(format!("the URL {reason}"));
+        let Url { is_tls, is_sentinel, login, servers, path } =
+            Url::parse(scheme, rest).map_err(wrong)?;
+        let is_whole = |(host, port): (&str, &str)| !host.is_empty() && port.parse::<u16>().is_ok();
+        if !servers.iter().all(|server| server.rsplit_once(':').is_some_and(is_whole)) {
+            return Err(wrong("must name each server as host or host:port"));
         }
-        let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let (sentinel, tls) = match scheme {
-            "redis" | "valkey" | "larder" => (false, false),
-            "rediss" | "valkeys" | "larders" => (false, true),
-            "redis-sentinel" => (true, false),
-            "rediss-sentinel" => (true, true),
-            other => return Err(Error::config(format!("unknown scheme {other:?}"))),
-        };
-        let port = if sentinel { 26_379 } else { 6379 };
-        let servers =
-            hosts.split(',').map(|host| address(host, port)).collect::<Result<Vec<_>>>()?;
-        let mut config = Self::of(servers);
-        if sentinel {
+        let mut config = Self::of(servers.into_iter().map(Arc::from).collect());
+        if is_sentinel {
             if path.is_empty() {
                 return Err(Error::config("a sentinel URL ends with the name of the set: /name"));
             }
             config.sentinel = Some(Sentinel { set: path.into(), user: None, password: None });
         } else if !path.is_empty() {
-            let number = path.parse().map_err(|_| format!("the database {path:?} is no number"));
-            config.database = number.map_err(Error::config)?;
+            config.database =
+                path.parse().map_err(|_| wrong("may end only with a database number"))?;
         }
-        if let Some((user, password)) = login.and_then(|login| login.split_once(':')) {
-            let part = |text: &str| -> Result<Option<Arc<str>>> {
-                Ok(if text.is_empty() { None } else { Some(decode(text)?.into()) })
-            };
-            (config.user, config.password) = (part(user)?, part(password)?);
-        } else if let Some(word) = login.filter(|word| !word.is_empty()) {
-            let word =
-                LoginWord { word: decode(word)?.into(), is_password: AtomicBool::new(false) };
-            config.login_word = Some(Arc::new(word));
+        match login {
+            Login::Missing => {}
+            Login::Word(word) => {
+                let word = LoginWord { word: word.into(), is_password: AtomicBool::new(false) };
+                config.login_word = Some(Arc::new(word));
+            }
+            Login::Both(user, password) => {
+                config.user = user.map(Arc::from);
+                config.password = (!password.is_empty()).then(|| password.into());
+            }
         }
-        if tls { config.with_system_tls() } else { Ok(config) }
+        if is_tls { config.with_system_tls() } else { Ok(config) }
     }
 
     fn of(servers: Vec<Arc<str>>) -> Self {
@@ -363,39 +357,6 @@ pub(crate) fn is_ip(host: &str) -> bool {
     host.parse::<std::net::IpAddr>().is_ok()
 }
 
-/// `host:port` from a part of a URL; IPv6 stands in brackets.
-fn address(text: &str, port: u16) -> Result<Arc<str>> {
-    let has_port = match text.rfind(']') {
-        Some(end) => text.get(end + 1..).is_some_and(|rest| rest.starts_with(':')),
-        None => text.contains(':'),
-    };
-    let whole = if has_port { text.to_owned() } else { format!("{text}:{port}") };
-    let good = |(host, port): (&str, &str)| !host.is_empty() && port.parse::<u16>().is_ok();
-    if whole.rsplit_once(':').is_some_and(good) {
-        return Ok(whole.into());
-    }
-    Err(Error::config(format!("{text:?} is no host or host:port")))
-}
-
-/// Undoes `%40` and its like.
-fn decode(text: &str) -> Result<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [first, behind @ ..] = rest {
-        rest = behind;
-        let pair = || std::str::from_utf8(behind.get(..2)?).ok();
-        match (first, pair().and_then(|pair| u8::from_str_radix(pair, 16).ok())) {
-            (b'%', Some(byte)) => {
-                bytes.push(byte);
-                rest = behind.get(2..).unwrap_or_default();
-            }
-            (b'%', None) => return Err(Error::config("a % in user or password is written as %25")),
-            (byte, _) => bytes.push(*byte),
-        }
-    }
-    String::from_utf8(bytes).map_err(|_| Error::config("user or password is not UTF-8"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -411,6 +372,8 @@ mod tests {
         );
         assert_eq!(config.database, 3);
         assert!(!format!("{config:?}").contains("p@ss"));
+        let unescaped = Config::new("redis://:1%z/?a=b#@c@a").unwrap();
+        assert_eq!(unescaped.password.as_deref(), Some("1%z/?a=b#@c"));
         let config = Config::new("redis-sentinel://:x@s1,s2/main").unwrap();
         assert_eq!(&*config.sentinel.unwrap().set, "main");
         assert_eq!(&*config.servers[1], "s2:26379");
@@ -437,7 +400,7 @@ mod tests {
             ("redis://", "host"),
             ("redis://a:port", "host"),
             ("redis://a/x", "database"),
-            ("redis://u:%zz@a", "%25"),
+            ("redis://u:%ff@a", "%25"),
             ("redis-sentinel://a", "name"),
         ] {
             let error = Config::new(url).unwrap_err().to_string();

@@ -29,8 +29,7 @@ impl Script {
     /// A script from its text.
     #[must_use]
     pub fn new(text: &str) -> Self {
-        let digest = Sha1::digest(text.as_bytes());
-        let hash = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hash = hex::encode(Sha1::digest(text.as_bytes()));
         Self { text: text.to_owned(), hash }
     }
 

@@ -2,8 +2,6 @@
 //! Redis gives, whatever the forms in memory, so that two servers can be compared.
 //! Knows no command and no reply.
 
-use std::fmt::Write;
-
 use larder_base::number;
 use larder_base::time::Millis;
 use larder_store::value::stream::StreamId;
@@ -113,10 +111,6 @@ impl Digest {
 
     /// Forty hexadecimal digits.
     pub fn to_hex(self) -> String {
-        self.0.iter().fold(String::with_capacity(40), |mut text, byte| {
-            // Writing into a String cannot fail.
-            let _ = write!(text, "{byte:02x}");
-            text
-        })
+        hex::encode(self.0)
     }
 }

@@ -175,9 +175,7 @@ impl Rules {
     }
 
     /// Removes members by rank, by range or at random.
-    pub const fn pop(kind: Kind) -> Rules {
-        Rules::merge(Rule::Pop(kind))
-    }
+    pub const POP: Rules = Rules::merge(Rule::Pop);
 
     /// Writes scores as ZADD does, with `WIDTH` arguments for each member.
     pub const fn scores<const WIDTH: usize>() -> Rules {

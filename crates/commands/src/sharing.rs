@@ -78,7 +78,7 @@ pub enum Rule {
     /// A string is written if the key is absent. An integer becomes the initial value of a counter.
     Create,
     /// Members are removed by rank, by range or at random. The store lists them.
-    Pop(Kind),
+    Pop,
     /// A number is incremented: the string, or the field at position 2.
     Count(Kind),
     /// The string is incremented, and its expiry time may change too: [`Rule::Count`], then [`Rule::Date`].

@@ -1,5 +1,5 @@
 //! Loading: files with includes, the command line and the standard input become a [`RawConfig`], and that a
-//! [`Config`]. The only part of the configuration that reads files; it must never know what options mean.
+//! [`Config`]. It must never know what options mean.
 
 use std::fmt;
 use std::io::ErrorKind::{NotADirectory, NotFound};
@@ -140,10 +140,6 @@ impl std::error::Error for LoadError {}
 /// The line without the secret that it may hold.
 fn shown(text: &str) -> String {
     let name = text.split_whitespace().next().unwrap_or_default().trim_matches(['"', '\'']);
-    if text.contains('\0') {
-        // A part of the file is UTF-16, in which no name is recognised.
-        return "a line with zero bytes: save the whole file as UTF-8".to_owned();
-    }
     if !meant::is_secret(name) {
         return text.to_owned();
     }

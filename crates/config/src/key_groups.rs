@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
+
 use crate::user_limits::unescape;
 
 /// The name of the option.
@@ -196,11 +198,9 @@ fn check_name(name: &str) -> Result<(), String> {
 
 /// A prefix as it is written after `prefix=`.
 pub fn escape(prefix: &[u8]) -> String {
-    let shown = |byte: &u8| match byte.is_ascii_graphic() && !b"%*\"'\\".contains(byte) {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    prefix.iter().map(shown).collect()
+    const ESCAPED: &AsciiSet =
+        &CONTROLS.add(b' ').add(b'%').add(b'*').add(b'"').add(b'\'').add(b'\\');
+    percent_encode(prefix, ESCAPED).to_string()
 }
 
 #[cfg(test)]

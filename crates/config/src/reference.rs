@@ -31,7 +31,7 @@ Larder [reads](command-line.md#larder-server) the format of `redis.conf`, and a 
 Defaults are those of Redis 7.4, except for `bind`, `lazyfree-*`, `replica-lazy-flush`, `activedefrag`, `active-defrag-ignore-bytes`,
 `hide-user-data-from-log`, `syslog-ident` and `repl-diskless-sync-delay`.
 
-The file may have LF, CRLF or CR line ends, and may be UTF-8 or UTF-16, with or without a byte order mark. `CONFIG REWRITE` writes
+The file may have LF, CRLF or CR line ends, and may be UTF-8, or UTF-16 with a byte order mark. `CONFIG REWRITE` writes
 UTF-8 with LF. Only passwords may contain control characters. Besides options, the file may have these lines:
 
 - `include PATH` reads other files, up to 16 levels deep. The path may contain wildcards.
@@ -62,7 +62,7 @@ pub fn page() -> String {
     let mut by_reason: Vec<(&str, Vec<String>)> = Vec::new();
     for (theme, rows) in options::THEMES {
         let mut working = String::new();
-        for row in *rows {
+        for row in rows.iter().filter(|row| !row.is_internal) {
             match row.support {
                 Support::Supported => working += &working_row(row),
                 Support::Harmless(reason) => match by_reason.iter_mut().find(|it| it.0 == reason) {

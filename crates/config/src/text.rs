@@ -1,6 +1,9 @@
-//! Text files as editors and shells save them: any line ends, byte order marks, UTF-16. Configuration and ACL files pass through
-//! here first, because a line end that is not recognised turns every line after a comment into a part of it, passwords included.
-//! It must never know what the lines mean.
+//! Text files as editors and shells save them. Every file that people write passes through here first, because a line end that is not
+//! recognised turns every line after a comment into a part of it, passwords included. It must never know what the lines mean.
+
+use std::io::Read;
+
+use encoding_rs_io::DecodeReaderBytesBuilder;
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// Ctrl-Z, which DOS programs put at the end of a text.
@@ -8,51 +11,33 @@ const END_OF_FILE: &[u8] = b"\x1a";
 /// The other line ends of Unicode.
 const RARE_LINE_ENDS: [char; 5] = ['\u{b}', '\u{c}', '\u{85}', '\u{2028}', '\u{2029}'];
 
-/// The text with LF line ends and without byte order marks. UTF-16 becomes UTF-8; other bytes stay as they are, since comments and
-/// the patterns of ACL files need not be UTF-8.
+/// A stream without its byte order mark. UTF-16 with a mark becomes UTF-8. Other bytes stay as they are, since comments, keys and the
+/// patterns of ACL files need not be UTF-8.
+pub fn reader(source: impl Read) -> impl Read {
+    DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(source)
+}
+
+/// A whole file as [`reader`] gives it, with LF line ends.
 ///
 /// # Errors
-/// Why the encoding cannot be read, and what to do.
+/// Why the file cannot be read, and what to do.
 pub fn decode(file: &[u8]) -> Result<Vec<u8>, &'static str> {
-    let text = match file {
-        [0xff, 0xfe, 0, 0, ..]
-        | [0, 0, 0xfe, 0xff, ..]
-        | [1..=0x7f, 0, 0, 0, ..]
-        | [0, 0, 0, 1..=0x7f, ..] => {
-            return Err("The file is UTF-32: save it as UTF-8");
-        }
-        // Without a byte order mark, UTF-16 shows in its first character, which is ASCII.
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => from_utf16(file, u16::from_le_bytes)?,
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => from_utf16(file, u16::from_be_bytes)?,
-        _ => file.to_vec(),
-    };
-    let text = with_line_feeds(text.strip_suffix(END_OF_FILE).unwrap_or(&text));
-    // Files that were joined have marks in the middle, too.
-    let lines = text.split_inclusive(|byte| *byte == b'\n').flat_map(|mut line| {
-        while let Some(rest) = line.strip_prefix(BYTE_ORDER_MARK) {
-            line = rest;
-        }
-        line
-    });
-    Ok(lines.copied().collect())
-}
-
-fn from_utf16(file: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Vec<u8>, &'static str> {
-    const DAMAGED: &str = "The file begins as UTF-16, but not all of it is: save it as UTF-8";
-    let (pairs, []) = file.as_chunks() else { return Err(DAMAGED) };
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.map(String::into_bytes).map_err(|_| DAMAGED)
-}
-
-fn with_line_feeds(text: &[u8]) -> Vec<u8> {
-    // In a file with ordinary line ends the rare ones are characters of a comment or a value.
-    if !text.iter().any(|byte| matches!(byte, b'\n' | b'\r'))
-        && let Ok(text) = str::from_utf8(text)
-    {
-        return text.replace(RARE_LINE_ENDS, "\n").into_bytes();
+    let mut text = Vec::new();
+    reader(file).read_to_end(&mut text).map_err(|_| "The file cannot be decoded")?;
+    let shown = String::from_utf8_lossy(&text);
+    if text.contains(&0) {
+        return Err(
+            "The file has zero bytes, as UTF-32 and UTF-16 without a byte order mark do: save it as UTF-8",
+        );
+    } else if !file.ends_with(&text) && shown.contains(char::REPLACEMENT_CHARACTER) {
+        return Err("The file begins as UTF-16, but not all of it is: save it as UTF-8");
+    } else if shown.contains(RARE_LINE_ENDS) && !shown.contains(['\n', '\r']) {
+        return Err("The file has unusual line ends: save it with LF or CRLF");
     }
     let mut fed = Vec::with_capacity(text.len());
-    for line in text.split_inclusive(|byte| *byte == b'\n') {
+    for line in text.strip_suffix(END_OF_FILE).unwrap_or(&text).split_inclusive(|it| *it == b'\n') {
+        // Files that were joined have marks in the middle, too.
+        let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
         let (mut line, end) = line.split_at(line.len() - usize::from(line.ends_with(b"\n")));
         // A file that was converted twice has CR CR LF.
         while let (Some(rest), b"\n") = (line.strip_suffix(b"\r"), end) {
@@ -61,7 +46,15 @@ fn with_line_feeds(text: &[u8]) -> Vec<u8> {
         fed.extend(line.iter().map(|&byte| if byte == b'\r' { b'\n' } else { byte }));
         fed.extend_from_slice(end);
     }
-    fed
+    Ok(fed)
+}
+
+/// The same for a file that must be Unicode throughout.
+///
+/// # Errors
+/// Why the file cannot be read, and what to do.
+pub fn decode_string(file: &[u8]) -> Result<String, &'static str> {
+    String::from_utf8(decode(file)?).map_err(|_| "The file is not UTF-8: save it as UTF-8")
 }
 
 #[cfg(test)]
@@ -80,6 +73,7 @@ mod tests {
         {
             assert_eq!(decode(text).unwrap(), text);
         }
+        assert_eq!(decode(b"\xef\xbb\xbf~\xff\r\n").unwrap(), b"~\xff\n");
     }
 
     #[test]
@@ -91,7 +85,10 @@ mod tests {
     #[test]
     fn encodings_that_cannot_be_read_are_named() {
         let utf32: Vec<u8> = "# a\n".chars().flat_map(|c| u32::from(c).to_le_bytes()).collect();
-        assert!(decode(&utf32).unwrap_err().contains("UTF-32"));
+        for unmarked in [utf32, utf16("word", u16::to_le_bytes), utf16("word", u16::to_be_bytes)] {
+            assert!(decode(&unmarked).unwrap_err().contains("zero bytes"));
+        }
+        assert!(decode("# a\u{2028}b".as_bytes()).unwrap_err().contains("line ends"));
         for damaged in [&b"\xff\xfe#\0\n"[..], b"\xff\xfe#\0\x00\xd8\n\0"] {
             assert!(decode(damaged).unwrap_err().contains("UTF-16"));
         }
@@ -101,12 +98,12 @@ mod tests {
         #[test]
         fn every_form_gives_the_same_lines(
             lines in prop::collection::vec("[#a-z][ -~äж😀]{0,9}", 1..6),
-            end in prop::sample::select(&["\n", "\r\n", "\r", "\r\r\n", "\u{85}", "\u{2028}"][..]),
+            end in prop::sample::select(&["\n", "\r\n", "\r", "\r\r\n"][..]),
             mark in prop::sample::select(&["", "\u{feff}"][..]),
         ) {
             let text = format!("{mark}{}{end}", lines.join(end));
             let wanted = format!("{}\n", lines.join("\n")).into_bytes();
-            let wide = [utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes)];
+            let wide = [u16::to_le_bytes, u16::to_be_bytes].map(|it| utf16(&format!("\u{feff}{text}"), it));
             for file in wide.into_iter().chain([text.into_bytes()]) {
                 prop_assert_eq!(decode(&file), Ok(wanted.clone()));
             }

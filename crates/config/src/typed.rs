@@ -147,8 +147,6 @@ config! {
     maxmemory_eviction_tenacity: u32 = "maxmemory-eviction-tenacity",
     /// How strings are compressed in memory.
     value_compression: ValueCompression = "value-compression",
-    /// Shorter ones are not.
-    value_compression_min_size: usize = "value-compression-min-size",
     /// Where cold values are kept.
     storage_provider: crate::storage::StorageProvider = "storage-provider",
     /// The most that their files may take; 0 = what the file system has.
@@ -351,8 +349,6 @@ config! {
     forward_follow_primary: bool = "forward-follow-primary",
     /// Milliseconds between the load balancer's health checks.
     forward_check_interval: i64 = "forward-check-interval",
-    /// A forwarded write with an unknown outcome always closes its client.
-    forward_close_on_unknown: bool = "forward-close-on-unknown",
     /// A forwarded MULTI without WATCH may be split by slot.
     forward_split_transactions: bool = "forward-split-transactions",
     /// A forwarded RENAME may cross slots.

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+
 /// The name of the option.
 pub const OPTION: &str = "user-limits";
 
@@ -144,22 +146,20 @@ impl fmt::Display for LimitsByUser {
 
 /// A user's name as one plain word. Every byte that has a meaning in this option, a configuration file or INFO becomes `%XX`.
 pub fn escape(name: &[u8]) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.@/+".contains(&byte);
-    let escaped = name.iter().map(|byte| match is_plain(*byte) {
-        true => char::from(*byte).to_string(),
-        false => format!("%{byte:02X}"),
-    });
-    escaped.collect()
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'_')
+        .remove(b'.')
+        .remove(b'@')
+        .remove(b'/')
+        .remove(b'+');
+    percent_encode(name, ESCAPED).to_string()
 }
 
+/// `None` unless each `%` begins an escape, which makes the word two bytes shorter.
 pub(crate) fn unescape(word: &str) -> Option<Vec<u8>> {
-    let mut name = Vec::new();
-    let mut bytes = word.bytes();
-    while let Some(byte) = bytes.next() {
-        let mut digit = || char::from(bytes.next()?).to_digit(16);
-        name.push(if byte == b'%' { u8::try_from(digit()? * 16 + digit()?).ok()? } else { byte });
-    }
-    Some(name)
+    let name: Vec<u8> = percent_decode_str(word).collect();
+    (name.len() + 2 * word.matches('%').count() == word.len()).then_some(name)
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use larder_base::{AtomicSlotSet, Slot};
 use larder_protocol::encode::encode_command;
 use larder_regions::link::CLOCK_OFFSET_MS_MAX;
 use larder_regions::{
-    Clock, Head, Invalidations, Mark, Marks, MarksUpdate, Mode, Reading, Recall, Settings,
-    Slots, Stamp, State, SteadyTime, Writer,
+    Clock, Head, Invalidations, Mark, Marks, MarksUpdate, Mode, Reading, Recall, Settings, Slots,
+    Stamp, State, SteadyTime, Writer,
 };
 use larder_store::{DbIndex, View};
 use parking_lot::RwLock;
@@ -138,8 +138,7 @@ impl Regions {
         if self.marks().runs().any(|(_, mark)| self.writer(mark).is_complete) {
             self.cuts.store(0, Ordering::Relaxed);
         }
-        if self.cuts.fetch_add(1, Ordering::Relaxed) < CUTS_MAX
-        {
+        if self.cuts.fetch_add(1, Ordering::Relaxed) < CUTS_MAX {
             self.begin_shares(now);
         }
     }

@@ -165,7 +165,7 @@ impl Site {
         })
     }
 
-    /// Earlier releases showed no data on this port, so an operator may have opened it to a whole network without a password.
+    /// An operator may have opened this port for probes and metrics to a whole network without a password.
     async fn browse(
         &self,
         origin: &Origin,

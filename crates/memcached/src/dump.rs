@@ -1,6 +1,7 @@
 //! The lines of the three commands that list items.
 
 use base64ct::{Base64, Encoding};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 use crate::{ITEM_OVERHEAD_BYTES, number};
 
@@ -89,11 +90,7 @@ impl DumpFormat {
 }
 
 fn write_percent_encoded(key: &[u8], out: &mut Vec<u8>) {
-    for byte in key {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(byte) {
-            out.push(*byte);
-        } else {
-            out.extend_from_slice(format!("%{byte:02X}").as_bytes());
-        }
-    }
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    out.extend(percent_encode(key, ESCAPED).flat_map(str::bytes));
 }

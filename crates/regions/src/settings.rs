@@ -1,8 +1,10 @@
 //! What the regions of a group agree on: the members and the key prefixes. The text form is used in regions.conf, in
 //! snapshots, in the replication stream and on links.
 
-use std::fmt::{self, Write};
+use std::fmt;
 use std::str::FromStr;
+
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 
 use crate::stamp::RegionId;
 
@@ -108,7 +110,6 @@ impl fmt::Display for Origin {
 pub struct InvalidSettings(String);
 
 impl Settings {
-
     /// Begins a line of regions.conf that holds a region's name and the address of one of its servers.
     pub const SEEN: &str = "seen ";
 
@@ -331,27 +332,15 @@ pub(crate) fn is_address(text: &str) -> bool {
 
 /// A prefix with percent escapes and a final `*`, which keeps the empty prefix visible.
 fn pattern(prefix: &[u8]) -> String {
-    let mut text = String::new();
-    for byte in prefix {
-        if byte.is_ascii_graphic() && !b"%*,".contains(byte) {
-            text.push(char::from(*byte));
-        } else {
-            // Writing into a String cannot fail.
-            let _ = write!(text, "%{byte:02x}");
-        }
-    }
-    text + "*"
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'*').add(b',');
+    format!("{}*", percent_encode(prefix, ESCAPED))
 }
 
 fn prefix_of(pattern: &str) -> Option<Vec<u8>> {
-    let mut parts = pattern.strip_suffix('*')?.split('%');
-    let mut prefix = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        prefix.push(u8::from_str_radix(digits, 16).ok()?);
-        prefix.extend_from_slice(rest.as_bytes());
-    }
-    Some(prefix)
+    let text = pattern.strip_suffix('*')?;
+    let prefix: Vec<u8> = percent_decode_str(text).collect();
+    // Each `%` must begin an escape, which makes the text two bytes shorter.
+    (prefix.len() + 2 * text.matches('%').count() == text.len()).then_some(prefix)
 }
 
 #[cfg(test)]

@@ -501,8 +501,7 @@ impl Forwarder {
     fn close_broken(&mut self, turn: Turn<'_>, state: &mut WorkerState) -> bool {
         let has_closed = self.links.has_broken();
         // No-loss mode promises that every error reply is a refusal.
-        let always_closes = has_closed
-            && (self.view.config.forward_close_on_unknown || turn.server.cluster.is_no_loss());
+        let always_closes = has_closed && turn.server.cluster.is_no_loss();
         while let Some(channel) = self.links.take_broken(turn, &self.view) {
             let has_ended = channel.has_ended();
             // A failed attempt is remembered only briefly, and may be forgotten before the client's turn in the rota.

@@ -1,5 +1,4 @@
-//! The server, in layers that import downwards only; ARCHITECTURE.md has their order. It is the only crate that meets the
-//! operating system for the data path, and the only one that reads configuration.
+//! The server, in layers that import downwards only; ARCHITECTURE.md has their order.
 
 pub mod client;
 pub mod cluster;

@@ -238,7 +238,6 @@ impl Server {
         crate::system::log::set_level(config.loglevel.into());
         crate::system::log::set_form(config.log_format, config.log_time);
         crate::system::log::set_role(config.replicaof.is_some());
-        self.node.evictions.configure(config.maxmemory_policy);
         if self.replication.kept.load(Ordering::Acquire) {
             self.node.keep_backlog(&config);
         }

@@ -1,6 +1,6 @@
 //! The settings file: a first line with the format's version, the secret, the map, and a SHA-256 of all that.
-//! Version 2 has the notes before the secret. A file without notes keeps version 1, which release 0.2 can read.
-//! Version 3 differs from version 2 only in that release 0.6 refuses it, which would delete the keys of unsharded databases.
+//! Version 2 has the notes before the secret. A file without notes keeps version 1.
+//! Version 3 differs from version 2 only in its number, which marks unsharded databases.
 
 use sha2::{Digest, Sha256};
 

@@ -36,7 +36,7 @@ impl Kind {
     pub const DATABASE: Kind = Kind(Cow::Borrowed("database"));
 
     /// A mark that leaves a user and its limits to each node's files again. It is a kind of its own, because a deletion also
-    /// removes the user of the files, and because release 0.2 would switch off a user whose value it cannot read.
+    /// removes the user of the files.
     pub const UNSET_USER: Kind = Kind(Cow::Borrowed("unset-user"));
 
     /// Its name in files and replies.
@@ -112,7 +112,7 @@ pub struct Digest(pub [u8; 16]);
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 

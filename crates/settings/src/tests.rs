@@ -119,7 +119,7 @@ fn the_file_of_release_0_2_is_read() {
     assert_eq!(Stored::decode(b""), Err(FileError::Signature));
 }
 
-/// The same for the version that release 0.6 refuses.
+/// The same for version 3.
 #[test]
 fn the_file_of_release_0_7_with_an_unsharded_database_is_read() {
     let file = include_bytes!("../tests/settings-0.7.larder");

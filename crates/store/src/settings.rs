@@ -42,7 +42,7 @@ pub struct Lazily {
 pub struct Compression {
     /// `value-compression`
     pub method: Method,
-    /// `value-compression-min-size`
+    /// Shorter strings are not compressed.
     pub min_bytes: usize,
 }
 

@@ -9,6 +9,7 @@ use larder_base::DatabaseSet;
 use larder_cluster::layout::Address;
 use larder_cluster::roster::KEEPERS_MIN;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use crate::definitions::{is_secret_option, main_name};
@@ -42,9 +43,6 @@ pub struct Declaration {
     pub allows_small_replica: bool,
     /// Replaces the outdated pods of the StatefulSet.
     pub restarts_pods: bool,
-    /// Values that count as declared where a node runs with them, so that a cluster keeps a former default of its files.
-    /// `apply` stores such a value in the settings, unless `options` names that option. The Helm chart uses this in upgrades.
-    pub(super) keep_options: BTreeMap<String, String>,
     pub(super) no_loss: Option<bool>,
     pub(super) unsharded: Option<DatabaseSet>,
     pub(super) options: Option<BTreeMap<String, String>>,
@@ -77,8 +75,9 @@ struct File {
     allow_crossslot: bool,
     #[serde(default)]
     allow_small_replica: bool,
-    #[serde(default)]
-    keep_options: BTreeMap<String, Value>,
+    /// The chart of 0.7 writes this field, and may run a later image.
+    #[serde(default, rename = "keepOptions")]
+    _keep_options: IgnoredAny,
     options: Option<BTreeMap<String, Value>>,
     users: Option<BTreeMap<String, User>>,
     restore_from: Option<PathBuf>,
@@ -121,7 +120,6 @@ impl Declaration {
             allows_cross_slot: false,
             allows_small_replica: false,
             restarts_pods: false,
-            keep_options: BTreeMap::new(),
             no_loss: None,
             unsharded: None,
             options: None,
@@ -161,7 +159,6 @@ impl Declaration {
         let wrong = |reason: String| {
             Failure::new(format!("The file is wrong: {reason}.")).advise("Correct the file.")
         };
-        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
         let file: File = serde_json::from_slice(text).map_err(|error| match error.is_eof() {
             true => Failure::new("The file is empty or incomplete.")
                 .advise("Write a whole JSON object with at least nodes, shards and replicas."),
@@ -232,7 +229,6 @@ impl File {
             allows_open_access: self.allow_open_access,
             allows_cross_slot: self.allow_crossslot,
             allows_small_replica: self.allow_small_replica,
-            keep_options: self.keep_options.into_iter().map(option).collect::<Result<_, _>>()?,
             no_loss: self.no_loss,
             unsharded: self.unsharded_databases.map(DatabaseSet::from_iter),
             options: self.options.map(|all| all.into_iter().map(option).collect()).transpose()?,
@@ -320,7 +316,8 @@ mod tests {
         assert_eq!(whole.nodes.last(), Some(&Address::new("cache-3", 7000)));
         assert_eq!(whole.options.unwrap().into_values().collect::<Vec<_>>(), ["yes", "5"]);
         assert_eq!(whole.users.unwrap()["app"], ["on", "+get", ">a b"]);
-        assert!(parse(format!("\u{feff}{WHOLE}\r\n").as_bytes()).is_ok());
+        let of_chart = WHOLE.replacen('{', r#"{"keepOptions": {"timeout": 1},"#, 1);
+        assert!(parse(of_chart.as_bytes()).is_ok());
         assert!((0..WHOLE.len()).all(|end| parse(&WHOLE.as_bytes()[..end]).is_err()));
     }
 

@@ -21,8 +21,7 @@ use self::stateful_set::StatefulSet;
 use crate::backup::Place;
 use crate::operation::declared::{self, NormalForms};
 use crate::operation::{
-    Change, Consents, Failure, Operator, Options, Outcome, Plan, Session, Task, Wish,
-    change_settings, reshape,
+    Consents, Failure, Operator, Options, Outcome, Plan, Session, Task, Wish, reshape,
 };
 use crate::pool::Pool;
 use crate::restore::{Existing, Extent, Wanted, check_files, restore};
@@ -175,7 +174,6 @@ impl Applier {
         start: &Start,
     ) -> Result<Outcome, Failure> {
         session.require_cluster()?;
-        let declaration = &keep_options(session, declaration)?;
         if let Some(rollout) = &start.rollout {
             rollout.before_plan(session)?;
         }
@@ -269,38 +267,6 @@ impl Applier {
         };
         reshape(session, &wish)
     }
-}
-
-/// Stores the values of `keepOptions` that a node still runs with, before a restart gives it new files. Returns the declaration
-/// with those values.
-fn keep_options(session: &mut Session, declaration: &Declaration) -> Result<Declaration, Failure> {
-    let (mut completed, mut kept) = (declaration.clone(), BTreeMap::new());
-    let ids: Vec<_> = session.survey().answering().iter().map(|node| node.id).collect();
-    for (name, value) in &declaration.keep_options {
-        if declaration.options.as_ref().is_some_and(|it| it.contains_key(name)) {
-            continue;
-        }
-        for &id in &ids {
-            if session.option(id, name)?.as_ref() == Some(value) {
-                kept.insert(name.clone(), value.clone());
-                break;
-            }
-        }
-    }
-    // A new cluster can store settings only once it serves.
-    if !kept.is_empty() && session.layout().unassigned().is_empty() {
-        let mut changes = declared::option_changes(session, &kept)?;
-        changes.retain(|change| matches!(change, Change::SetOption { .. }));
-        if !changes.is_empty() {
-            // Some node runs with each of these values already, so they end no protection of the cluster.
-            session.options.consents = Consents::ALL;
-            change_settings(session, &changes)?;
-        }
-    }
-    if let Some(options) = &mut completed.options {
-        options.extend(kept);
-    }
-    Ok(completed)
 }
 
 /// Lowers the number of pods, once only the declared nodes are members.

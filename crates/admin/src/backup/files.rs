@@ -146,7 +146,10 @@ impl<'a, T> Summed<'a, T> {
     }
 
     pub fn checksum(&self) -> Checksum {
-        Checksum { bytes: self.count.load(Ordering::Relaxed), sha256: hex(self.sum.clone()) }
+        Checksum {
+            bytes: self.count.load(Ordering::Relaxed),
+            sha256: hex::encode(self.sum.clone().finalize()),
+        }
     }
 
     fn add(&mut self, bytes: &[u8], count: usize) -> usize {
@@ -174,9 +177,4 @@ impl<T: Write> Write for Summed<'_, T> {
     fn flush(&mut self) -> io::Result<()> {
         self.inner.flush()
     }
-}
-
-/// A checksum in hexadecimal.
-pub fn hex(sum: Sha256) -> String {
-    sum.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
 }

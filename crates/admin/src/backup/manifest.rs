@@ -10,14 +10,13 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::counted;
-use super::files::hex;
 use crate::indexes::Definition;
 
 /// The name of the manifest in a backup's folder. A backup is complete once this file exists.
 pub const FILE_NAME: &str = "manifest.json";
 const FORMAT: &str = "larder-backup";
 const VERSION: u32 = 1;
-/// Release 0.6 has to refuse such a backup, because it would leave out most keys of the unsharded databases.
+/// A reader that knows no unsharded databases must refuse such a backup, because it would leave out most of their keys.
 const VERSION_WITH_UNSHARDED: u32 = 2;
 
 /// A complete backup.
@@ -32,13 +31,13 @@ pub struct Manifest {
     /// The names of the cluster or server that it is of. Backups before 0.8 have none.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub origin: BTreeSet<String>,
-    /// The cluster was in no-loss mode. Releases before 0.7 neither write nor read this.
+    /// The cluster was in no-loss mode.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_loss: bool,
     /// The keys of these databases count as those of slot 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     unsharded_databases: Vec<u8>,
-    /// Backups of version 0.1 have none, and that version ignores them.
+    /// Backups of version 0.1 have none.
     #[serde(default, flatten)]
     pub settings: Settings,
     /// The checksum of the settings, because no other file vouches for them.
@@ -63,21 +62,19 @@ pub struct Settings {
 impl Settings {
     /// Notes the search indexes.
     pub fn set_indexes(&mut self, definitions: &[Definition]) {
-        let digits =
-            || Definition::encode_all(definitions).into_iter().map(|it| format!("{it:02x}"));
-        self.indexes = (!definitions.is_empty()).then(|| digits().collect());
+        self.indexes =
+            (!definitions.is_empty()).then(|| hex::encode(Definition::encode_all(definitions)));
     }
 
     /// The bytes of the search indexes. The checksum has vouched for their digits.
     #[must_use]
     pub fn encoded_indexes(&self) -> Option<Vec<u8>> {
-        let byte = |pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-        Some(self.indexes.as_ref()?.as_bytes().chunks(2).map_while(byte).collect())
+        hex::decode(self.indexes.as_ref()?).ok()
     }
 
     fn checksum(&self) -> Option<String> {
         let text = serde_json::to_vec(self).ok().filter(|_| *self != Settings::default())?;
-        Some(hex(Sha256::new_with_prefix(text)))
+        Some(hex::encode(Sha256::digest(text)))
     }
 }
 

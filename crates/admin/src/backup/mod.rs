@@ -4,7 +4,6 @@
 pub mod age;
 pub(crate) mod files;
 pub mod manifest;
-mod ordinary;
 pub(crate) mod origin;
 pub(crate) mod place;
 pub(crate) mod series;

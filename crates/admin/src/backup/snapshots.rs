@@ -3,7 +3,7 @@
 //! The snapshots are taken at different moments. One counts only if its shard had the same [`Stamp`] before and after it, so
 //! a slot that moves meanwhile is neither missed nor saved twice.
 
-use std::io;
+use std::io::{self, BufReader};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -11,12 +11,12 @@ use larder_base::sort::CompactSort;
 use larder_cluster::layout::{Address, Health, Node};
 use larder_remote::{Access, Cause, Connection, Error};
 
-use super::files::{Checksum, Content, Snapshot, Summed};
+use super::counted;
+use super::files::{BUFFER_BYTES, Checksum, Content, Snapshot, Summed};
 use super::manifest::{self, Shard};
 use super::place::Place;
 use super::stamp::{self, Stamp};
 use super::transfer::{self, Position};
-use super::{counted, ordinary};
 use crate::info::Info;
 use crate::memory::data_bytes;
 use crate::operation::{Failure, Session};
@@ -226,13 +226,14 @@ impl Job {
             .file
             .create(info.number("used_memory").unwrap_or(0).saturating_add(info.cold_bytes()));
         let mut sink = Summed::new(sink.map_err(Broken::Sink)?, &self.received_bytes);
-        let copied = ordinary::copy(&mut incoming, &mut sink);
+        let copied =
+            io::copy(&mut BufReader::with_capacity(BUFFER_BYTES, &mut incoming), &mut sink);
         if let Some(cause) = incoming.failure {
             return Err(Error { address: address.clone(), cause }.into());
         }
         drop(incoming);
         let checksum = sink.checksum();
-        copied.and_then(|()| sink.inner.finish()).map_err(Broken::Sink)?;
+        copied.and_then(|_| sink.inner.finish()).map_err(Broken::Sink)?;
         let is_larder = !info.text("larder_version").is_empty();
         let memory_bytes =
             is_larder.then(|| data_bytes(&info, info.memory_limit().unwrap_or(u64::MAX)));

@@ -31,7 +31,7 @@ impl Pool {
     }
 
     fn propose_group(&mut self, node: &Node, info: &Info) -> Option<String> {
-        node.unevictable.as_ref().filter(|it| it.lacks_ttl && !info.lacks_evict())?;
+        node.unevictable.as_ref().filter(|it| it.lacks_ttl)?;
         let option = self.call(&node.address, &["CONFIG", "GET", key_groups::OPTION]).ok()?;
         let groups = KeyGroups::parse(replies::field_text(&option, key_groups::OPTION)).ok()?;
         let expendable = Expendable::new(groups.evict_rules());

@@ -135,7 +135,7 @@ pub(super) fn has_advanced(before: &Survey, now: &Survey) -> bool {
         let state = survey.state(id)?;
         let info = state.info.as_ref().or(state.starting_info.as_ref())?;
         let work = info.work().into_iter().filter(|it| !it.is_routine()).map(|it| it.done);
-        // Other products and earlier releases have only these.
+        // Other products have only these.
         let fields = ["master_sync_read_bytes", "loading_loaded_bytes"].map(|it| info.number(it));
         Some(work.chain(fields.into_iter().flatten()).fold(0, u64::wrapping_add))
     };

@@ -51,7 +51,7 @@ pub(crate) fn unable_member(survey: &Survey) -> Option<String> {
         }
         node.databases.is_none().then(|| {
             format!(
-                "Node {address} runs {}, and unsharded databases need Larder 0.7 on all nodes.",
+                "Node {address} runs {}, and unsharded databases need Larder on all nodes.",
                 info.product()
             )
         })

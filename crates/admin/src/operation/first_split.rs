@@ -10,7 +10,7 @@ use crate::backup::age;
 use crate::memory::mib;
 use crate::plan::Draft;
 
-/// The nodes remember such requests only since their start, and earlier releases not at all.
+/// The nodes remember such requests only since their start.
 pub(crate) const CROSS_SLOT_WARNING: &str = "With more than one shard, transactions, scripts and atomic commands such as RENAME get CROSSSLOT in a \
     sharded database if their keys are in several slots, also on the forwarding port. Programs that need them, such as job queues, \
     need an unsharded database (`larder cluster database unshard`).";

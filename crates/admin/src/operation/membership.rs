@@ -219,7 +219,7 @@ pub(super) fn require_newcomers(
         let unsharded = session.layout().unsharded();
         if node.databases.is_none() && !unsharded.is_empty() {
             return Err(Failure::new(format!(
-                "Node {} does not run Larder 0.7 or later, which the unsharded databases ({unsharded}) need.",
+                "Node {} does not run Larder, which the unsharded databases ({unsharded}) need.",
                 node.address
             ))
             .advise("Upgrade that node, or name another one."));

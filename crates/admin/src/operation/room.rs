@@ -252,7 +252,7 @@ pub(super) fn assume_maxstorage(info: &mut Info, text: Option<&str>) {
     }
 }
 
-/// Nodes before 0.6 do not report the limit of their control group, so a percentage may stand for less there.
+/// Redis and Valkey do not report the limit of their control group, so a percentage may stand for less there.
 pub(super) fn limit_in_bytes(text: &str, info: &Info) -> Option<u64> {
     match text.strip_suffix('%') {
         Some(share) => (info.machine_memory()? / 100).checked_mul(share.parse().ok()?),

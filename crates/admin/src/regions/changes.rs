@@ -13,8 +13,8 @@ use larder_regions::{Member, Mode, RegionId, Settings};
 use self::joining::KeyPlan;
 pub use self::joining::{Joining, SharedKeys};
 use super::{
-    NamedRegion, Primary, Servers, Status, addresses_of, group_at, known_addresses,
-    member_servers, servers,
+    NamedRegion, Primary, Servers, Status, addresses_of, group_at, known_addresses, member_servers,
+    servers,
 };
 use crate::backup::counted;
 use crate::operation::{Failure, Operator, Options, Outcome, Remedy};
@@ -71,12 +71,7 @@ impl Found {
         });
         let passed_over = passed_over.collect();
         let primaries = servers.require(|missing| missing.owns_slots || missing.is_running)?;
-        Ok(Found {
-            name: name.to_owned(),
-            primaries,
-            passed_over,
-            keys: KeyPlan::default(),
-        })
+        Ok(Found { name: name.to_owned(), primaries, passed_over, keys: KeyPlan::default() })
     }
 
     /// A region that is to leave the group. Its servers may be down, but a server that runs has to be told.

@@ -119,7 +119,8 @@ fn choose(session: &mut Session, backup: &Backup, wanted: Wanted<'_>) -> Result<
             continue;
         }
         let problem = format!("The backup in {} holds no {what}.", backup.folder);
-        let cause = "Backups of version 0.1 have none, nor those whose login could not read them.";
+        let cause =
+            "A backup has none if its login could not read them, or if it is of an early format.";
         if insists {
             let flags = if what == "users" { "--users and --logins" } else { "--options" };
             return Err(Failure::new(problem).advise(format!("Leave out {flags}. {cause}")));

@@ -133,7 +133,7 @@ pub fn without(
     Ok(format!(
         "{0} has the AOF without {1}. The original is unchanged.\nStart a single server on it: `larder server --dir {0} --appendonly yes`",
         to.display(),
-        crate::up::plural(left_out, "command")
+        crate::display::plural(left_out, "command")
     ))
 }
 

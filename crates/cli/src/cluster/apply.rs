@@ -231,7 +231,7 @@ pub(super) fn exit_on_signals() -> Result<(), String> {
 
 fn pool(access: Access, login: &Login) -> Result<Pool, String> {
     let mut pool = super::pool_for_new_nodes(access, login)?;
-    pool.expected_region = crate::geo::record::expected_region(login)?;
+    pool.expected_region = crate::geo::expected::expected_region(login)?;
     if let Ok(password) = std::env::var(super::NODE_PASSWORD_VARIABLE) {
         pool.set_second_password(password);
     }
@@ -252,9 +252,12 @@ fn listen(address: &Address) -> Result<TcpListener, String> {
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    let (mut file, mut text) = (File::open(path)?.take(FILE_BYTES_MAX), String::new());
-    file.read_to_string(&mut text)?;
-    if file.limit() == 0 { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(text) }
+    let (mut file, mut bytes) = (File::open(path)?.take(FILE_BYTES_MAX), Vec::new());
+    file.read_to_end(&mut bytes)?;
+    match file.limit() {
+        0 => Err(io::ErrorKind::FileTooLarge.into()),
+        _ => larder_server::config::text::decode_string(&bytes).map_err(io::Error::other),
+    }
 }
 
 fn read_password(path: &Path) -> Result<Option<String>, String> {

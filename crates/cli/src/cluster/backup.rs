@@ -8,7 +8,7 @@ use larder_admin::restore::{Existing, Extent, Wanted, restore};
 use larder_admin::{Access, Address};
 
 use super::Target;
-use crate::geo::record::expected_region;
+use crate::geo::expected::expected_region;
 use crate::login::Login;
 use crate::profile::{DECLARATION_FILE, find_member};
 

@@ -9,8 +9,8 @@ use larder_admin::operation::{Failure, Operator, Options, Outcome, Session};
 use larder_admin::{Access, Address, Pool};
 use larder_cluster::layout::Layout;
 
+use crate::display::plural;
 use crate::login;
-use crate::up::plural;
 
 /// A node that is silent for longer counts as unreachable.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,25 +60,9 @@ pub fn open_to_read(access: Access, seed: &Address) -> Result<Session, String> {
         .map_err(|it| explain(&it, "Nothing was listed."))
 }
 
-/// Rows as lines with aligned columns.
+/// Rows as lines with columns of text.
 pub fn table<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> String {
-    let widths: [usize; COLUMNS] = std::array::from_fn(|column| {
-        rows.iter()
-            .filter_map(|row| row.get(column))
-            .map(|it| it.chars().count())
-            .max()
-            .unwrap_or(0)
-    });
-    let line = |row: &[String; COLUMNS]| {
-        let padded = |(cell, width): (&String, usize)| {
-            cell.clone() + &" ".repeat(width - cell.chars().count())
-        };
-        format!(
-            "{}\n",
-            row.iter().zip(widths).map(padded).collect::<Vec<_>>().join("  ").trim_end()
-        )
-    };
-    rows.iter().map(line).collect()
+    crate::display::table(rows, comfy_table::CellAlignment::Left)
 }
 
 impl Conduct {

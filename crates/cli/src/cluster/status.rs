@@ -11,7 +11,7 @@ use larder_base::sort::CompactSort;
 use larder_cluster::layout::{Node, Verdict, ranges_text};
 
 use super::console::{self, say, summary};
-use crate::geo::record::expected_region;
+use crate::geo::expected::expected_region;
 use crate::keys::bytes;
 use crate::login::Login;
 

@@ -2,10 +2,8 @@
 
 use std::path::PathBuf;
 
-use larder_admin::regions::ExpectedRegion;
 use serde::{Deserialize, Serialize};
 
-use crate::login::Login;
 use crate::profile::Profile;
 
 const FILE: &str = "regions.json";
@@ -50,16 +48,6 @@ impl Record {
         std::fs::remove_file(&path)
             .map_err(|error| format!("Can't remove {}: {error}", path.display()))
     }
-}
-
-/// The region that the profile of a login records.
-pub fn expected_region(login: &Login) -> Result<Option<ExpectedRegion>, String> {
-    let Some(profile) = login.profile()? else { return Ok(None) };
-    Ok(Record::read(&profile)?.map(|record| ExpectedRegion {
-        name: record.name,
-        others: record.others.into_iter().map(|other| other.name).collect(),
-        profile: crate::init::shell_word(&profile.folder),
-    }))
 }
 
 /// The certificates of a PEM file, each as one word of `tls-region-ca`.

@@ -88,7 +88,7 @@ impl Changes {
 /// Replaces the generated members of an object, and keeps all others. Returns `None` unless both texts are JSON objects.
 fn merge_json(edited: &str, generated: &str) -> Option<String> {
     let parse = |text| serde_json::from_str::<Map<String, Value>>(text).ok();
-    let mut members = parse(edited.trim_start_matches('\u{feff}'))?;
+    let mut members = parse(edited)?;
     // It is generated only while there are witnesses.
     members.remove("witnesses");
     members.extend(parse(generated)?);
@@ -96,5 +96,5 @@ fn merge_json(edited: &str, generated: &str) -> Option<String> {
 }
 
 pub fn sha256(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(bytes))
 }

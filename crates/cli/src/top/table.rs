@@ -1,6 +1,10 @@
 //! Lines of styled text, and a table that leaves out its least important columns where there is no room. It must never know what
 //! the columns mean.
 
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
+
+use crate::display::padding;
+
 /// How a piece of text looks on a terminal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Style {
@@ -38,13 +42,13 @@ impl Column {
     }
 
     fn width(&self) -> usize {
-        let cells = self.cells.iter().map(|(_, text)| text.chars().count());
+        let cells = self.cells.iter().map(|(_, text)| text.width());
         cells.max().unwrap_or(0).max(self.title.len())
     }
 
     fn pad(&self, text: &str) -> String {
-        let width = self.width();
-        if self.is_text { format!("{text:<width$}") } else { format!("{text:>width$}") }
+        let spaces = padding(text, self.width());
+        if self.is_text { format!("{text}{spaces}") } else { spaces + text }
     }
 }
 
@@ -82,10 +86,13 @@ pub fn lines(mut columns: Vec<Column>, width: usize) -> Vec<Line> {
 
 /// The text of a line, cut at the width; with escape sequences for the styles if wanted.
 pub fn render(line: &Line, width: usize, has_styles: bool) -> String {
-    let (mut text, mut left) = (String::new(), width);
+    let (mut text, mut used) = (String::new(), 0);
     for (style, part) in line {
-        let part: String = part.chars().take(left).collect();
-        left -= part.chars().count();
+        let fits = |letter: &char| {
+            used += letter.width().unwrap_or(1);
+            used <= width
+        };
+        let part: String = part.chars().take_while(fits).collect();
         let code = match style {
             Style::Plain => "",
             Style::Dim => "\x1b[2m",

@@ -10,6 +10,8 @@ use larder_cluster::{NodeId, SlotSet};
 
 use super::network::{Network, Ports};
 
+use crate::display::plural;
+
 /// How many shards a cluster has, and how many nodes each of them.
 #[derive(Clone)]
 pub struct Shape {
@@ -51,11 +53,6 @@ impl fmt::Display for Shape {
             plural(replicas.into(), "replica")
         )
     }
-}
-
-/// A count with its noun.
-pub fn plural(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// A node.

@@ -337,19 +337,3 @@ fn a_dropped_group_no_longer_needs_room() {
     cluster.expect(&allowed(&keeping("prefix=key:")), 0, &["will evict about", "1 shard"]);
     check(&cluster[0]);
 }
-
-#[test]
-fn a_former_default_is_stored_only_where_it_is_in_force() {
-    let cluster = Operated::start("a", "timeout 900");
-    cluster.expect("apply @0 --shards 1 --replicas 0 --yes", 0, &[]);
-    let fields = r#""nodes": ["@0"], "shards": 1, "replicas": 0, "keepOptions": {"timeout": 900, "maxmemory-samples": 9}"#;
-    let apply = declare(&cluster, &format!(r#"{fields}, "options": {{}}"#));
-    assert!(!cluster.expect(&apply, 0, &["timeout"]).contains("maxmemory-samples"));
-    assert!(!cluster.expect(&apply, 0, &["Nothing to do"]).contains("timeout"));
-    cluster.expect(
-        &declare(&cluster, &format!(r#"{fields}, "options": {{"timeout": 800}}"#)),
-        0,
-        &[],
-    );
-    assert_eq!(cluster[0].ask("CONFIG GET timeout"), "timeout 800");
-}

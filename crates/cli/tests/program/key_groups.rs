@@ -120,12 +120,13 @@ fn a_wrong_rule_is_refused_with_its_cause() {
 }
 
 #[test]
-fn an_old_name_of_the_policy_reads_back_and_is_logged() {
-    let server = cache("volatile-s3fifo").start();
-    fill(&server, "page:", 2500);
-    assert_eq!(server.ask("CONFIG GET maxmemory-policy")[1], "volatile-s3fifo");
-    assert!(server.ask("INFO eviction").contains("evicted_volatile_s3fifo"));
-    assert!(server.log().contains("volatile-s3fifo selects volatile-adaptive"));
+fn retired_names_and_options_still_load() {
+    let retired = ["--forward-close-on-unknown", "yes", "--value-compression-min-size", "64"];
+    let server = cache("volatile-s3fifo").args(&retired).start();
+    assert_eq!(server.ask("CONFIG GET maxmemory-policy")[1], "volatile-adaptive");
+    for name in ["forward-close-on-unknown", "value-compression-min-size"] {
+        assert!(server.log().contains(name), "the log must say that {name} has no effect");
+    }
 }
 
 #[test]

@@ -288,11 +288,7 @@ fn a_valkey_member_prevents_the_switch() {
     let valkey = Peer::Valkey91.server();
     let mut cluster = Operated::start("ab", "");
     cluster.add(&valkey, "");
-    cluster.expect(
-        "create @0 @1 @2 --no-loss --yes",
-        1,
-        &["Node @2 is Redis, Valkey or an older Larder"],
-    );
+    cluster.expect("create @0 @1 @2 --no-loss --yes", 1, &["Node @2 is Redis or Valkey"]);
     cluster.expect("create @0 @1 @2 --yes", 0, &[]);
     assert!(!cluster.expect("status @0", 1, &["3 shards"]).contains("has no keepers"));
     let said = cluster[0].ask_error("CLUSTER KEEPERS ON");

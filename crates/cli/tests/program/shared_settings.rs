@@ -130,7 +130,7 @@ fn with_a_redis_replica_the_commands_work_node_by_node() {
 
     // Only Redis refuses these.
     pair.expect(
-        "config set @0 maxmemory-policy allkeys-s3fifo --dry-run -a old",
+        "config set @0 maxmemory-policy allkeys-adaptive --dry-run -a old",
         1,
         &["@1 replied", UNCHANGED],
     );

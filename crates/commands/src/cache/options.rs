@@ -196,8 +196,7 @@ impl Token {
         u32::try_from(now.wrapping_sub(self.id) & Token::CLOCK_BITS).unwrap_or(u32::MAX)
     }
 
-    /// The age of a lease that began at `earliest` or later. `None` if the ID holds no such time, as the random ones of
-    /// `larder-client` 0.4 do not.
+    /// The age of a lease that began at `earliest` or later. `None` if the ID holds no such time.
     pub(super) fn age_since(self, earliest: u64, now: u64) -> Option<u64> {
         let age = u64::from(self.age_ms(now));
         (self.id >> 62 == 1 && age <= now.saturating_sub(earliest).min(LEASE_MAX_MS)).then_some(age)

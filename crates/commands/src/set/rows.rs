@@ -157,7 +157,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Removes random members from a set, and returns them.",
         usage: "key [count]",
         tips: UNSTEADY,
-        ..Command::data(Group::Set, super::spop, Rules::pop(Kind::Set))
+        ..Command::data(Group::Set, super::spop, Rules::POP)
     },
     Command {
         name: "srandmember",

@@ -47,7 +47,7 @@ pub const COMMANDS: &[Command] = &[
         ..Command::data(
             Group::SortedSet,
             pops::blocking_pop_many::<SortedSet>,
-            Rules::pop(Kind::SortedSet).undo(Undo::Members).waits(TimeoutForm::First),
+            Rules::POP.undo(Undo::Members).waits(TimeoutForm::First),
         )
     },
     Command {
@@ -62,7 +62,7 @@ pub const COMMANDS: &[Command] = &[
         ..Command::data(
             Group::SortedSet,
             super::bzpopmax,
-            Rules::pop(Kind::SortedSet).undo(Undo::Member).waits(TimeoutForm::Last),
+            Rules::POP.undo(Undo::Member).waits(TimeoutForm::Last),
         )
     },
     Command {
@@ -77,7 +77,7 @@ pub const COMMANDS: &[Command] = &[
         ..Command::data(
             Group::SortedSet,
             super::bzpopmin,
-            Rules::pop(Kind::SortedSet).undo(Undo::Member).waits(TimeoutForm::Last),
+            Rules::POP.undo(Undo::Member).waits(TimeoutForm::Last),
         )
     },
     Command {
@@ -216,7 +216,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(Cost::COUNT_OPTION.rebuilding()),
         summary: "Pops the lowest or highest members of the first non-empty sorted set.",
         usage: "numkeys key [key ...] <MIN | MAX> [COUNT count]",
-        ..Command::data(Group::SortedSet, pops::pop_many::<SortedSet>, Rules::pop(Kind::SortedSet))
+        ..Command::data(Group::SortedSet, pops::pop_many::<SortedSet>, Rules::POP)
     },
     Command {
         name: "zmscore",
@@ -239,7 +239,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(Cost::COUNT.rebuilding()),
         summary: "Removes and returns the members with the highest scores.",
         usage: "key [count]",
-        ..Command::data(Group::SortedSet, super::zpopmax, Rules::pop(Kind::SortedSet))
+        ..Command::data(Group::SortedSet, super::zpopmax, Rules::POP)
     },
     Command {
         name: "zpopmin",
@@ -251,7 +251,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(Cost::COUNT.rebuilding()),
         summary: "Removes and returns the members with the lowest scores.",
         usage: "key [count]",
-        ..Command::data(Group::SortedSet, super::zpopmin, Rules::pop(Kind::SortedSet))
+        ..Command::data(Group::SortedSet, super::zpopmin, Rules::POP)
     },
     Command {
         name: "zrandmember",
@@ -346,7 +346,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(Cost::part(ranges::selected_by_lex::<false>).rebuilding()),
         summary: "Deletes the members in a lexicographic range. All members must have the same score.",
         usage: "key min max",
-        ..Command::data(Group::SortedSet, ranges::zremrangebylex, Rules::pop(Kind::SortedSet))
+        ..Command::data(Group::SortedSet, ranges::zremrangebylex, Rules::POP)
     },
     Command {
         name: "zremrangebyrank",
@@ -358,7 +358,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(Cost::RANGE.rebuilding()),
         summary: "Deletes the members whose ranks are in a range.",
         usage: "key start stop",
-        ..Command::data(Group::SortedSet, ranges::zremrangebyrank, Rules::pop(Kind::SortedSet))
+        ..Command::data(Group::SortedSet, ranges::zremrangebyrank, Rules::POP)
     },
     Command {
         name: "zremrangebyscore",
@@ -370,7 +370,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(Cost::part(ranges::selected_by_score::<false>).rebuilding()),
         summary: "Deletes the members whose scores are in a range.",
         usage: "key min max",
-        ..Command::data(Group::SortedSet, ranges::zremrangebyscore, Rules::pop(Kind::SortedSet))
+        ..Command::data(Group::SortedSet, ranges::zremrangebyscore, Rules::POP)
     },
     Command {
         name: "zrevrange",

@@ -23,20 +23,23 @@ pub(super) static ROWS: &[Row] = &[
         "auto",
         "Runs long requests on other threads, so that short ones overtake them. auto = unless workers is 1; all treats every request as long, for tests.",
     )
-    .immutable(),
+    .immutable()
+    .internal(),
     Row::new(
         "spread-connections",
         Kind::Bool,
         "no",
         "Spreads connections over all workers from the start, not only when a core is fully busy.",
-    ),
+    )
+    .internal(),
     Row::new(
         "shuffle-connections",
         Kind::Bool,
         "no",
         "Keeps moving connections between the serving workers, for tests.",
     )
-    .hidden(),
+    .hidden()
+    .internal(),
     Row::new(
         "huge-pages",
         Kind::Bool,

@@ -86,7 +86,8 @@ pub(super) static ROWS: &[Row] = &[
         Kind::Integer(0, INT),
         "30000",
         "Milliseconds without a change in the cluster before each step of balancing.",
-    ),
+    )
+    .internal(),
     Row::new(
         "cluster-witness",
         Kind::Bool,
@@ -209,7 +210,8 @@ pub(super) static ROWS: &[Row] = &[
         Kind::Integer(0, INT),
         "30000",
         "Milliseconds that a shard waits at most for a crashed primary to load its AOF, if no replica was in sync; 0 = no wait.",
-    ),
+    )
+    .internal(),
     Row::new(
         "cluster-manual-failover-timeout",
         Kind::Integer(1, INT),

@@ -38,7 +38,8 @@ pub(super) static ROWS: &[Row] = &[
         Kind::Bool,
         "no",
         "Always closes a client whose forwarded write has an unknown outcome, instead of answering UNCERTAIN.",
-    ),
+    )
+    .harmless("the client gets UNCERTAIN, or is closed where that is the safe answer"),
     Row::new(
         "forward-split-transactions",
         Kind::Bool,

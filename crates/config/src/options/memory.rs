@@ -21,7 +21,8 @@ pub(super) static ROWS: &[Row] = &[
         Kind::Choice(EvictionPolicy::NAMES),
         "noeviction",
         "Which keys are evicted at maxmemory.",
-    ),
+    )
+    .synonyms(&[("allkeys-s3fifo", "allkeys-adaptive"), ("volatile-s3fifo", "volatile-adaptive")]),
     Row::new(
         "key-groups",
         Kind::KeyGroups,
@@ -187,10 +188,11 @@ pub(super) static ROWS: &[Row] = &[
         Kind::Memory(64, 60 << 10),
         "128",
         "Shorter strings are not compressed.",
-    ),
+    )
+    .harmless("strings are compressed from 128 bytes on"),
     Row::new("storage-provider", Kind::StorageProvider, "none", "Moves cold values to files in this folder when memory is nearly full. The files do not outlive a restart.").immutable(),
 Row::new("maxstorage", Kind::Memory(0, i64::MAX.unsigned_abs()), "0", "Maximum size of the storage tier's files; 0 = the available disk space, less room for snapshots and the AOF."),
-Row::new("storage-spill-all", Kind::Bool, "no", "Moves every value to the storage tier at once, for tests.").hidden(),
+Row::new("storage-spill-all", Kind::Bool, "no", "Moves every value to the storage tier at once, for tests.").hidden().internal(),
 Row::new(
         "activedefrag",
         Kind::Bool,

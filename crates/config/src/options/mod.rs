@@ -134,6 +134,8 @@ pub struct Row {
     pub change: Change,
     /// CONFIG GET shows it only when it is asked for by its full name.
     pub hidden: bool,
+    /// Only tests and Larder's own tools need it, so the reference page and the lists of `help` leave it out.
+    pub is_internal: bool,
     /// What it does here.
     pub support: Support,
     /// For `Later`: values accepted besides the default.
@@ -158,6 +160,7 @@ impl Row {
             default,
             change: Change::Mutable,
             hidden: false,
+            is_internal: false,
             support: Support::Supported,
             inert: &[],
             synonyms: &[],
@@ -178,6 +181,10 @@ impl Row {
     }
     const fn hidden(mut self) -> Row {
         self.hidden = true;
+        self
+    }
+    const fn internal(mut self) -> Row {
+        self.is_internal = true;
         self
     }
     const fn harmless(mut self, reason: &'static str) -> Row {

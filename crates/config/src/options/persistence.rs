@@ -117,7 +117,8 @@ pub(super) static ROWS: &[Row] = &[
         "yes",
         "Adds checksums and the replication offset to the AOF, as annotations that Redis 7 skips.",
     )
-    .immutable(),
+    .immutable()
+    .internal(),
     Row::new(
         "aof-rely-on-replicas",
         Kind::Bool,

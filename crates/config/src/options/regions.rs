@@ -9,7 +9,8 @@ pub(super) static ROWS: &[Row] = &[
         "regions.conf",
         "File in which the server keeps the names, addresses and prefixes of its group of regions.",
     )
-    .immutable(),
+    .immutable()
+    .internal(),
     Row::new("region-user", Kind::Text, "", "User for links to other regions."),
     Row::new(
         "region-auth",
@@ -34,5 +35,6 @@ pub(super) static ROWS: &[Row] = &[
         Kind::Integer(1, 86_400),
         "10",
         "Seconds for which a tombstone is kept after every region has received it.",
-    ),
+    )
+    .internal(),
 ];

@@ -97,7 +97,8 @@ pub(super) static ROWS: &[Row] = &[
         Kind::Integer(0, 1 << 30),
         "4194304",
         "Number of key changes remembered (8 bytes each), so that a Larder replica beyond the backlog needs only the changed keys; 0 = none. With the default value, the number follows maxmemory.",
-    ),
+    )
+    .internal(),
     Row::new(
         "repl-pace-writes",
         Kind::Bool,

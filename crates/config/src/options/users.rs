@@ -37,7 +37,8 @@ pub(super) static ROWS: &[Row] = &[
         "",
         "File of the users and options that the cluster holds; empty = settings.larder, with the name of a cluster-config-file other than nodes.conf in front.",
     )
-    .immutable(),
+    .immutable()
+    .internal(),
     Row::new("acllog-max-len", Kind::Integer(0, i64::MAX), "128", "Entries kept by ACL LOG."),
     Row::new(
         "user-limits",

@@ -77,10 +77,6 @@ choice! {
         AllKeysAdaptive = "allkeys-adaptive",
         /// The same among the keys with a time to live.
         VolatileAdaptive = "volatile-adaptive",
-        /// An older name that selects `allkeys-adaptive`.
-        AllKeysS3Fifo = "allkeys-s3fifo",
-        /// An older name that selects `volatile-adaptive`.
-        VolatileS3Fifo = "volatile-s3fifo",
     }
 }
 choice! {

@@ -61,7 +61,7 @@ impl<'r> SharedWrite<'r> {
                 if hidden.contains(key) { Before::default() } else { write.note(context, key)? };
             write.keys.push((*key, before));
         }
-        if let Rule::Pop(_) = rule {
+        if let Rule::Pop = rule {
             context.keys.events.removed_members = Some(Vec::new());
         }
         Ok(write)
@@ -76,7 +76,7 @@ impl<'r> SharedWrite<'r> {
         hidden: &[&[u8]],
     ) -> Result<(), Malformed> {
         let removed = match self.rule {
-            Rule::Pop(_) => {
+            Rule::Pop => {
                 let removed = context.keys.events.removed_members.take().unwrap_or_default();
                 assert!(!has_changed || !removed.is_empty(), "the store lists what was removed");
                 removed
@@ -267,7 +267,7 @@ impl<'r> SharedWrite<'r> {
                 }
             }
             (Rule::Edit { .. }, _) => return edit(keys, key, stamp, head, &before),
-            (Rule::Pop(_), _) => State::removing_seen(stamp, head, before.cells),
+            (Rule::Pop, _) => State::removing_seen(stamp, head, before.cells),
             (Rule::Count(_), Some((kind, name))) => {
                 let cell = written(kind, name);
                 let new = cell.1.as_deref().unwrap_or_default();

@@ -3,7 +3,7 @@
 use larder_commands::rules::Touches;
 pub use larder_commands::sharing::Rule;
 use larder_commands::sharing::{FIELD_TTLS, LISTS_AND_STREAMS, Shared};
-use larder_commands::{Args, CommandError, json};
+use larder_commands::{CommandError, json};
 use larder_regions::{Mode, Settings};
 use larder_store::{DbIndex, Kind, View};
 
@@ -16,10 +16,7 @@ const MODULE_VALUES: &str = "values of module types";
 ///
 /// # Errors
 /// The result could not be merged.
-pub fn rule_of(
-    keys: &mut View<'_>,
-    request: &Request<'_>,
-) -> Result<Rule, CommandError> {
+pub fn rule_of(keys: &mut View<'_>, request: &Request<'_>) -> Result<Rule, CommandError> {
     let (args, shared) = (request.args, request.entry.command.rules.shared);
     let rule = match shared {
         Shared::Always(rule) => Ok(rule),

@@ -6,7 +6,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use pkcs8::der::Encode;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
@@ -15,7 +14,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, ServerConfig};
 use webpki::KeyUsage;
 
-use super::certificate::{CertificateExpiry, Fields, check_time, security_bits};
+use super::certificate::{self, CertificateExpiry, check_time, security_bits};
 use super::ciphers::Policy;
 use super::formats::{self, PassPhrase};
 use super::outgoing::{Alias, Check, Outgoing, Trust, is_dns_name, lists_name};
@@ -332,8 +331,9 @@ impl Crypto {
             })
             .map_err(|error| about(&files.key, error))?;
         // rustls would compare them too, but it cannot read version 1 certificates.
-        let certified = Fields::of(leaf).and_then(|fields| fields.key.to_der());
-        if key.public_key().is_some_and(|own| certified.ok().as_deref() != Some(&*own)) {
+        let certified =
+            certificate::parse(leaf).map(|fields| fields.tbs_certificate.subject_pki.raw);
+        if key.public_key().is_some_and(|own| certified.ok() != Some(&*own)) {
             let (certificate, key) = (files.certificate.display(), files.key.display());
             return Err(format!(
                 "{certificate} with the key {key}: the first certificate in the file is for another key. \

@@ -12,7 +12,7 @@ use pkcs8::der::zeroize::Zeroizing;
 use pkcs8::der::{Decode, Tag, Tagged};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::certificate::{self, Fields};
+use super::certificate;
 use super::pem::{self, Section};
 
 /// The pass phrase of a key; empty if none was given.
@@ -63,7 +63,7 @@ pub fn certificates(content: &[u8], path: &Path) -> Result<Vec<CertificateDer<'s
         ("a PKCS#7 bundle", format!("pkcs7 -print_certs -in {path}"))
     } else if is_pkcs12(content) {
         ("a PKCS#12 file", format!("pkcs12 -nokeys -in {path}"))
-    } else if Fields::of(content).is_ok() {
+    } else if certificate::parse(content).is_ok() {
         ("in DER format", format!("x509 -inform DER -in {path}"))
     } else {
         return Err("there is no certificate in it".to_owned());
@@ -106,7 +106,7 @@ pub(super) fn unsupported_key() -> String {
 fn missing_key(content: &[u8], path: &Path) -> String {
     let (form, command) = if is_pkcs12(content) {
         ("a PKCS#12 file", "pkcs12 -nocerts")
-    } else if AnyRef::from_der(content).is_ok() && Fields::of(content).is_err() {
+    } else if AnyRef::from_der(content).is_ok() && certificate::parse(content).is_err() {
         ("in DER format", "pkey -inform DER")
     } else {
         return "there is no private key in it".to_owned();
@@ -159,7 +159,7 @@ fn decrypt_traditional(
         "AES-256-CBC" => decrypt_cbc::<aes::Aes256>,
         _ => return Err(unsupported_encryption(path)),
     };
-    let iv = from_hex(iv.trim()).ok_or("the DEK-Info line of the key is damaged")?;
+    let iv = hex::decode(iv.trim()).map_err(|_| "the DEK-Info line of the key is damaged")?;
     let length = decrypt(pass.bytes()?, &iv, &mut bytes).ok_or_else(|| pass.wrong())?;
     bytes.truncate(length);
     // One wrong pass phrase in 256 leaves valid padding.
@@ -180,9 +180,4 @@ fn decrypt_cbc<C: BlockCipherDecrypt + KeyInit>(
     let key = Zeroizing::new([first.as_slice(), second.as_slice()].concat());
     let decryptor = cbc::Decryptor::<C>::new_from_slices(key.get(..C::key_size())?, iv).ok()?;
     Some(decryptor.decrypt_padded::<Pkcs7>(bytes).ok()?.len())
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    (0..text.len()).step_by(2).map(byte).collect()
 }

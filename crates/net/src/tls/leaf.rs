@@ -5,12 +5,14 @@
 //! then performs every check on that copy, except that the issuer's signature is verified over the original bytes.
 
 use pkcs8::der::asn1::AnyRef;
-use pkcs8::der::{self, Encode, Tag, Tagged};
+use pkcs8::der::{self, Decode, Encode, Tag, Tagged};
 use rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
 };
+use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
+use x509_parser::x509::X509Version;
 
-use super::certificate::{BASIC_CONSTRAINTS, Fields};
+use super::certificate::{parse, parts};
 
 /// The DER of `[0] EXPLICIT INTEGER 2`, which means version 3.
 const VERSION_3: &[u8] = &[0xa0, 0x03, 0x02, 0x01, 0x02];
@@ -32,7 +34,7 @@ struct SignedParts {
 impl<'c> Leaf<'c> {
     /// Any other certificate stays as it is, and so does a malformed one, which webpki refuses.
     pub fn new(shown: &'c [u8]) -> Leaf<'c> {
-        match Fields::of(shown).and_then(|fields| reencode(&fields)) {
+        match reencode(shown) {
             Ok(Some((certificate, signed))) => {
                 Leaf { certificate: certificate.into(), signed: Some(signed) }
             }
@@ -49,29 +51,33 @@ impl<'c> Leaf<'c> {
     }
 }
 
-fn reencode(fields: &Fields<'_>) -> der::Result<Option<(Vec<u8>, SignedParts)>> {
-    let content = if fields.is_version_1() {
-        [VERSION_3, fields.signed.value()].concat()
-    } else if fields.is_ca()? == Some(true) && fields.may_sign_handshakes()? {
-        without_basic_constraints(fields)?
+fn reencode(shown: &[u8]) -> der::Result<Option<(Vec<u8>, SignedParts)>> {
+    let Ok(fields) = parse(shown) else { return Ok(None) };
+    let [signed, algorithm, signature] = *parts(AnyRef::from_der(shown)?)? else { return Ok(None) };
+    let may_sign =
+        fields.key_usage().is_ok_and(|it| it.is_none_or(|it| it.value.digital_signature()));
+    let content = if fields.version() == X509Version::V1 && fields.extensions().is_empty() {
+        [VERSION_3, signed.value()].concat()
+    } else if fields.is_ca() && may_sign {
+        without_basic_constraints(signed)?
     } else {
         return Ok(None);
     };
     let copy = encode(Tag::Sequence, &content)?;
-    let [algorithm, signature] = fields.signature;
     let whole = [copy.clone(), algorithm.to_der()?, signature.to_der()?].concat();
-    let original = fields.signed.to_der()?;
+    let original = signed.to_der()?;
     Ok(Some((encode(Tag::Sequence, &whole)?, SignedParts { original, copy })))
 }
 
 /// The content of the signed part, whose last field is the list of extensions.
-fn without_basic_constraints(fields: &Fields<'_>) -> der::Result<Vec<u8>> {
-    let list = fields.extension_list().ok_or(der::ErrorKind::Failed)?;
-    let before = fields.signed.value().strip_suffix(list.to_der()?.as_slice());
+fn without_basic_constraints(signed: AnyRef<'_>) -> der::Result<Vec<u8>> {
+    let list = parts(signed)?.pop().ok_or(der::ErrorKind::Failed)?;
+    let before = signed.value().strip_suffix(list.to_der()?.as_slice());
     let mut kept = Vec::new();
-    for extension in fields.extensions()? {
-        if extension.id != BASIC_CONSTRAINTS {
-            kept.extend(extension.whole.to_der()?);
+    for extension in parts(AnyRef::from_der(list.value())?)? {
+        let id = parts(extension)?.first().map(|id| id.value());
+        if id != Some(OID_X509_EXT_BASIC_CONSTRAINTS.as_bytes()) {
+            kept.extend(extension.to_der()?);
         }
     }
     let list = encode(list.tag(), &encode(Tag::Sequence, &kept)?)?;

@@ -14,7 +14,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConnection, Connection, ServerConnection};
 
-use super::certificate::{self, Fields};
+use super::certificate;
 use super::formats::{self, PassPhrase};
 use super::trust::{Authorities, Verifier};
 use super::{ClientCertificates, KeyFile, TlsConfig, TlsFiles, explain};
@@ -76,17 +76,17 @@ impl Pki {
     /// OpenSSL 3.2 and later make version 3 in every case: this removes the version and the extensions, and signs again.
     fn downgrade(&self, name: &str, issuer: &str) {
         let made = self.chain(name).remove(0);
-        let fields = Fields::of(&made).unwrap();
-        if fields.is_version_1() {
+        let fields = certificate::parts(pkcs8::der::Decode::from_der(&made).unwrap()).unwrap();
+        if certificate::parse(&made).unwrap().version().0 == 0 {
             return;
         }
         let encode = |tag, content: &[u8]| AnyRef::new(tag, content).unwrap().to_der().unwrap();
-        let kept = &certificate::parts(fields.signed).unwrap()[1..7];
+        let kept = &certificate::parts(fields[0]).unwrap()[1..7];
         let kept: Vec<u8> = kept.iter().flat_map(|field| field.to_der().unwrap()).collect();
         self.write("signed", encode(Tag::Sequence, &kept));
         self.openssl(&format!("dgst -sha256 -sign {issuer}.key -out signature signed"));
         let signature = encode(Tag::BitString, &[vec![0], self.read("signature")].concat());
-        let whole = [self.read("signed"), fields.signature[0].to_der().unwrap(), signature];
+        let whole = [self.read("signed"), fields[1].to_der().unwrap(), signature];
         self.write("der", encode(Tag::Sequence, &whole.concat()));
         self.openssl(&format!("x509 -inform DER -in der -out {name}.crt"));
     }

@@ -17,7 +17,7 @@ use rustls::{
 };
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
-use super::certificate::{CertificateExpiry, Fields, security_bits};
+use super::certificate::{self, CertificateExpiry, security_bits};
 use super::leaf::Leaf;
 
 /// The most bytes of CA names that a request for a client's certificate lists. Java ends the handshake at a message of more
@@ -127,19 +127,17 @@ impl Verifier {
     ) -> Result<(), CertificateError> {
         let trusted = self.authorities.certificate_of(path.anchor());
         let trusted = trusted.ok_or(CertificateError::UnknownIssuer)?;
-        let fields = Fields::of(trusted).map_err(|_| CertificateError::BadEncoding)?;
-        if trusted != shown && !fields.may_issue() {
+        let fields = certificate::parse(trusted).map_err(|_| CertificateError::BadEncoding)?;
+        if trusted != shown && !certificate::may_issue(&fields) {
             return Err(other(NOT_A_CA));
         }
-        // A few CAs begin before 1970, which the date type cannot hold.
-        if let Ok((from, until)) = fields.times() {
-            let now = Duration::from_secs(now.as_secs());
-            if now < from.unix_duration() || now > until.unix_duration() {
-                return Err(other(&format!(
-                    "its CA is valid only from {from} to {until}. Renew the CA with: \
-                     openssl x509 -in ca.crt -signkey ca.key -days 3650 -out new-ca.crt"
-                )));
-            }
+        let ((from, until), now) =
+            (certificate::times(&fields), Duration::from_secs(now.as_secs()));
+        if now < from.unix_duration() || now > until.unix_duration() {
+            return Err(other(&format!(
+                "its CA is valid only from {from} to {until}. Renew the CA with: \
+                 openssl x509 -in ca.crt -signkey ca.key -days 3650 -out new-ca.crt"
+            )));
         }
         let is_weak = |certificate: &[u8]| security_bits(certificate) < self.security_bits;
         let mut intermediates = path.intermediate_certificates();

@@ -9,8 +9,8 @@ use larder_base::time::Millis;
 use crate::link::{Arrival, Beat, Ledger, LinkError, Node};
 use crate::rules::Rules;
 use crate::{
-    Clock, Invalidations, Kind, Mark, Marks, Receipt, Received, Settings, SlotMap, Slots,
-    Stamp, State, Writer,
+    Clock, Invalidations, Kind, Mark, Marks, Receipt, Received, Settings, SlotMap, Slots, Stamp,
+    State, Writer,
 };
 
 pub type Key = Vec<u8>;

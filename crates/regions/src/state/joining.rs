@@ -108,7 +108,8 @@ mod tests {
             if step {
                 // The region counts after it has joined, and before its comparison.
                 let cell = own.cells.get(&b"a"[..]).cloned().unwrap_or_default();
-                let writer = Writer { rules: crate::rules::Rules::Third, run: 7, is_complete: false };
+                let writer =
+                    Writer { rules: crate::rules::Rules::Third, run: 7, is_complete: false };
                 let mut delta = State::counting(stamp(1), writer, Kind::Hash, b"a", cell, 1);
                 delta.omit_unstamped(&own.head);
                 own.merge(delta.clone());

@@ -64,7 +64,7 @@ fn check_members(server: &dyn ClusterHost) -> Result<(), String> {
     }
     if let Some(id) = server.cluster().member_before_0_7(true) {
         return Err(format!(
-            "The node {id} is not known to run Larder 0.7, so no slot moves while a database is unsharded. Upgrade or remove it"
+            "The node {id} is not known to run Larder, so no slot moves while a database is unsharded. Replace or remove it"
         ));
     }
     server.member_with_other_settings().map_or(Ok(()), |id| {

@@ -7,6 +7,7 @@ use larder_regions::{RULES_QUESTION, announcement};
 
 use super::named;
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::regions::incoming;
 use crate::regions::setup::{self, Join};
 
 const ADMIN: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_MULTI);

@@ -1,7 +1,7 @@
 //! The statistics of eviction: how many keys each policy evicted, and how long they had been idle.
 
 use std::cell::Cell;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use larder_store::eviction::census::KeptTotals;
@@ -17,7 +17,7 @@ use crate::system::clock::Instant;
 /// Powers of two of milliseconds.
 const AGES: usize = 40;
 
-const POLICIES: usize = 12;
+const POLICIES: usize = 10;
 
 thread_local! {
     /// The excess over `maxmemory` that this worker leaves to the others for the rest of its turn.
@@ -32,7 +32,6 @@ pub struct Evictions {
     pub recent: Mutex<Option<Recent<{ SIZES.len() }>>>,
     /// The keys that cannot be evicted, as last counted.
     pub kept: Mutex<KeptTotals>,
-    has_old_name: AtomicBool,
     pub(crate) evictors: PerThread<Mutex<Option<Box<Evictor>>>>,
     pub(crate) by_policy: [Book; POLICIES],
     excess: Mutex<Excess>,
@@ -89,7 +88,6 @@ impl Default for Evictions {
             hit_ratios: Mutex::default(),
             recent: Mutex::default(),
             kept: Mutex::default(),
-            has_old_name: AtomicBool::new(false),
             evictors: PerThread::default(),
             by_policy,
             excess: Mutex::default(),
@@ -108,8 +106,6 @@ pub(crate) const NAMED: [(EvictionPolicy, Policy, bool); POLICIES - 1] = [
     (EvictionPolicy::AllKeysRandom, Policy::Random, false),
     (EvictionPolicy::AllKeysAdaptive, Policy::Adaptive, false),
     (EvictionPolicy::VolatileAdaptive, Policy::Adaptive, true),
-    (EvictionPolicy::AllKeysS3Fifo, Policy::Adaptive, false),
-    (EvictionPolicy::VolatileS3Fifo, Policy::Adaptive, true),
 ];
 
 /// What the data must know of a policy.
@@ -134,23 +130,6 @@ impl Evictions {
     pub fn own_bytes(&self) -> usize {
         let kept = self.evictors.own().try_lock();
         kept.and_then(|kept| Some(kept.as_ref()?.pool.memory())).unwrap_or(0)
-    }
-
-    /// Logs what an old name of a policy selects, when that name comes into use.
-    pub(crate) fn configure(&self, policy: EvictionPolicy) {
-        let successor = match policy {
-            EvictionPolicy::AllKeysS3Fifo => Some(EvictionPolicy::AllKeysAdaptive),
-            EvictionPolicy::VolatileS3Fifo => Some(EvictionPolicy::VolatileAdaptive),
-            _ => None,
-        };
-        if !self.has_old_name.swap(successor.is_some(), Ordering::Relaxed)
-            && let Some(successor) = successor
-        {
-            let (old, new) = (policy.name(), successor.name());
-            crate::system::log::notice(&format!(
-                "maxmemory-policy {old} selects {new}, which has replaced S3-FIFO"
-            ));
-        }
     }
 
     pub(crate) fn note(&self, policy: EvictionPolicy, ages: &Ages) {

@@ -15,6 +15,9 @@ use larder_store::{Settings, Thresholds};
 use super::evictions::eviction_of;
 use crate::config::{Config, FieldTtlFormat, ValueCompression};
 
+/// Shorter strings gain too little from compression.
+const COMPRESSION_BYTES_MIN: usize = 128;
+
 /// The part of the configuration that the data depends on.
 pub(crate) fn settings_of(config: &Config, hasher: KeyHasher) -> Settings {
     let eviction = eviction_of(config.maxmemory_policy, config.maxmemory_samples);
@@ -60,7 +63,7 @@ pub(crate) fn settings_of(config: &Config, hasher: KeyHasher) -> Settings {
             ValueCompression::Zstd => Some(Method::Zstd),
             ValueCompression::Lz4 => Some(Method::Lz4),
         }
-        .map(|method| Compression { method, min_bytes: config.value_compression_min_size }),
+        .map(|method| Compression { method, min_bytes: COMPRESSION_BYTES_MIN }),
         lazily: Lazily {
             expired: config.lazyfree_lazy_expire,
             evicted: config.lazyfree_lazy_eviction,

@@ -14,8 +14,8 @@ use larder_cluster::layout::Address;
 use larder_net::Stream;
 use larder_protocol::encode::encode_command;
 use larder_protocol::response::Value;
-use larder_regions::link::{Hello, LinkError, Message, NodeAddress, PROTOCOL, Welcome};
 use larder_regions::Slots;
+use larder_regions::link::{Hello, LinkError, Message, NodeAddress, PROTOCOL, Welcome};
 use larder_remote::Connection;
 
 use super::host::{Peer, RegionHost};
@@ -200,7 +200,8 @@ impl Dialer<'_> {
         if !password.is_empty() {
             let login = ["AUTH", user, password];
             // A server without a password refuses AUTH and takes the link all the same.
-            let refusal = ask(&mut connection, &login)?.filter(|text| text.starts_with("WRONGPASS"));
+            let refusal =
+                ask(&mut connection, &login)?.filter(|text| text.starts_with("WRONGPASS"));
             if let Some(text) = refusal {
                 return Err(LinkError(format!(
                     "if that region was rebuilt then run `larder geo refresh`. Otherwise check 'region-user' and 'region-auth': {text}"

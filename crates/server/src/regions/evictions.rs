@@ -85,8 +85,7 @@ impl TombstoneLimit {
             let count = engine.keyspace.volatile_len(DbIndex::SHADOW);
             budget > 0 && count.saturating_mul(LARGE_BYTES) > budget && begun >= self.rests_until
         };
-        let is_due =
-            self.pass.is_some() || may_exceed();
+        let is_due = self.pass.is_some() || may_exceed();
         let Some(eviction) = engine.settings.eviction.filter(|_| is_due) else { return };
         let owned = server.links().ledger.lock().owned().clone();
         if owned.is_empty() || primary::is_paused(server) {

@@ -151,7 +151,7 @@ fn take_turn<'s>(
 }
 
 /// The other nodes of this cluster as clients are told of them, or else the replicas.
-pub fn other_nodes(server: &dyn RegionHost) -> Vec<NodeAddress> {
+fn other_nodes(server: &dyn RegionHost) -> Vec<NodeAddress> {
     let node = |host: &str, port, slots| NodeAddress {
         address: Address::new(host, port).to_string(),
         slots,

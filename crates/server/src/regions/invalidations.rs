@@ -62,8 +62,7 @@ pub fn check_flush(node: &Node, is_nested: bool) -> Result<(), CommandError> {
 /// Sends an invalidation that has run in these slots to the other regions.
 pub fn record(node: &Node, db: DbIndex, selection: Selection<'_>, slots: &SlotSet, now: Millis) {
     let regions = &node.engine.regions;
-    let is_sent = travels(node, db, selection)
-        && node.engine.journal.records_effects();
+    let is_sent = travels(node, db, selection) && node.engine.journal.records_effects();
     let Some(own) = regions.settings.own().filter(|_| is_sent) else { return };
     let selectors = match selection {
         Selection::Pattern(pattern) => vec![Selector::Pattern(pattern.to_vec())],

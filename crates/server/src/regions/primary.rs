@@ -17,7 +17,7 @@ use larder_engine::restrictions::Restriction;
 use larder_protocol::encode::encode_command;
 use larder_regions::link::{Arrival, Ledger, LinkError, Node};
 use larder_regions::{
-    Head, Invalidations, Kind, Malformed, Mark, Marks, Mode, Received, SlotMap, Slots, Stamp, State,
+    Head, Invalidations, Malformed, Mark, Marks, Mode, Received, SlotMap, Slots, Stamp, State,
 };
 use larder_store::{DbIndex, ExpiryMode, View};
 use parking_lot::MutexGuard;
@@ -88,13 +88,7 @@ fn owned_slots(server: &dyn RegionHost) -> Slots {
 impl<'s> Primary<'s> {
     pub fn new(server: &'s dyn RegionHost) -> Primary<'s> {
         let (situation, rng) = (refresh(server), Rng::new(now().0.cast_unsigned()));
-        Primary {
-            server,
-            situation,
-            damaged: None,
-            rng,
-            effects: Vec::new(),
-        }
+        Primary { server, situation, damaged: None, rng, effects: Vec::new() }
     }
 
     /// Fails if a state that was read was damaged.

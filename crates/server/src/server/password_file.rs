@@ -96,10 +96,9 @@ fn read(path: &Path) -> Result<Logins, String> {
     let failed =
         |reason: &dyn std::fmt::Display| format!("Can't read {}: {reason}", path.display());
     let file = std::fs::read(path).map_err(|error| failed(&error))?;
-    let file = text::decode(&file).map_err(|reason| failed(&reason))?;
-    let lines = str::from_utf8(&file).map_err(|error| failed(&error))?.lines();
+    let file = text::decode_string(&file).map_err(|reason| failed(&reason))?;
     let mut logins = Logins::new();
-    for (at, line) in lines.enumerate().filter(|(_, line)| !line.trim().is_empty()) {
+    for (at, line) in file.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
         let (name, password) = line
             .split_once(':')
             .ok_or_else(|| format!("Line {} of {} is not user:password", at + 1, path.display()))?;

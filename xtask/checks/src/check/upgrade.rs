@@ -101,7 +101,9 @@ fn mixed_groups(old: &str, new: &str) -> Result<()> {
         for (from, to, key) in [(0, 1, "s:there"), (1, 0, "s:back")] {
             let [from, to] = [from, to].map(|at| sites[at].ports()[1][0]);
             site::tool(new, &format!("cli -e -p {from} JSON.SET {key} $ []"))?;
-            servers::eventually(|| site::tool(new, &format!("cli -e -p {to} JSON.ARRAPPEND {key} $ 1")))?;
+            servers::eventually(|| {
+                site::tool(new, &format!("cli -e -p {to} JSON.ARRAPPEND {key} $ 1"))
+            })?;
         }
     }
     Ok(())

@@ -57,7 +57,7 @@ impl Held {
     }
 }
 
-/// The users that the files of any node declare. Earlier releases report none.
+/// The users that the files of any node declare.
 pub(super) fn users_of_files(session: &mut Session) -> Result<Vec<String>, Failure> {
     names_in_files(session, "user")
 }

@@ -72,5 +72,5 @@ pub fn new_secret() -> Result<Vec<u8>, Failure> {
     let mut bytes = [0; SECRET_BYTES];
     getrandom::fill(&mut bytes)
         .map_err(|error| Failure::new(format!("The system gives no randomness: {error}.")))?;
-    Ok(bytes.iter().flat_map(|byte| format!("{byte:02x}").into_bytes()).collect())
+    Ok(hex::encode(bytes).into_bytes())
 }

@@ -11,7 +11,7 @@ use super::change::Change;
 use super::held::{Held, users_of_files};
 use super::{DEFAULT_USER, answering, options_after, safeguards};
 use crate::definitions::main_name;
-use crate::info::{Evicts, Info};
+use crate::info::Evicts;
 use crate::kept;
 use crate::keys::lasting::Lasting;
 use crate::operation::consent::{Consents, Harm};
@@ -106,12 +106,6 @@ fn about_evict(
     samples: &mut Vec<Lasting>,
 ) -> Result<Option<String>, Failure> {
     let [before, after] = [old, new].map(|groups| Expendable::new(groups.evict_rules()));
-    if after.is_some() && session.survey().info(id).is_some_and(Info::lacks_evict) {
-        let name = session.layout().name(id);
-        let problem =
-            format!("Node {name} runs a release before 0.6, which has no key groups with `evict`.");
-        return Err(Failure::new(problem).advise("Upgrade all nodes first."));
-    }
     let Some(info) = session.survey().info(id).filter(|it| !it.is_replica() && before != after)
     else {
         return Ok(None);

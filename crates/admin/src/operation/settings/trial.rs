@@ -51,7 +51,7 @@ impl Rights {
     }
 
     fn lets_replicate(&self, password: &str) -> bool {
-        let hash: String = Sha256::digest(password).iter().map(|it| format!("{it:02x}")).collect();
+        let hash = hex::encode(Sha256::digest(password));
         self.is_enabled
             && self.may_replicate
             && (self.needs_no_password || self.hashes.contains(&hash))

@@ -86,9 +86,4 @@ fn an_unanswered_write_spoils_no_other_request() {
     lose(&mut || text.send_bytes("incr a 1\r\nincr b 1\r\n"));
     assert!(text.try_read_line().unwrap().starts_with("SERVER_ERROR UNCERTAIN "));
     assert_eq!(text.try_read_line().unwrap(), "3");
-
-    let mut client = cluster.connect(0);
-    cluster[0].ask("CONFIG SET forward-close-on-unknown yes");
-    lose(&mut || _ = client.send("INCR a; INCR b"));
-    assert!(client.0.is_closed());
 }

@@ -83,7 +83,7 @@ fn a_restore_says_what_it_does_to_the_other_regions() {
     let ((a, mut b), folder) = (pair(PREFIXES), Folder::new("region-restore"));
     b.ask("MSET s:cart old s:session x local x");
     a.until("GET s:cart", "old");
-    // A saved file holds the stamps, as the backups of version 0.1 do.
+    // A saved file holds the stamps, unlike a backup.
     assert_eq!(b.ask("SAVE"), "OK");
     let file = folder.path("saved.rdb");
     fs::rename(b.server.home.path("dump.rdb"), &file).unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use larder_testing::{free_port, until};
 
-use super::{Site, create, geo, pair, set_cut, settle};
+use super::{Site, create, geo, set_cut, settle};
 use crate::harness::memcached::Memcached;
 
 const PREFIX: &str = "--shared s:";

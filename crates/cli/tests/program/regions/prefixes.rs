@@ -3,8 +3,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use larder_testing::until;
-
 use super::{Site, cut, geo, pair, set_cut, settle};
 use crate::harness::run;
 

@@ -170,7 +170,7 @@ fn check_support(server: &Server) -> Result<(), String> {
     }
     server.cluster.member_before_0_7(false).map_or(Ok(()), |id| {
         Err(format!(
-            "TRYAGAIN The node {id} is not known to run Larder 0.7, which unsharded databases need. Start, upgrade or remove it"
+            "TRYAGAIN The node {id} is not known to run Larder, which unsharded databases need. Start, replace or remove it"
         ))
     })
 }
