@@ -21,6 +21,11 @@ pub(crate) enum Rules {
     Third = 3,
 }
 
+#[cfg(test)]
+impl Rules {
+    pub const ALL: [Rules; 3] = [Rules::First, Rules::Second, Rules::Third];
+}
+
 /// The answer to [`RULES_QUESTION`]. A region of 0.7 opens no link without it, and adopts the rules that it names.
 pub fn announcement(settings: &Settings) -> String {
     let (group, region) = (settings.group, settings.own().map_or("", |own| &own.name));

@@ -48,8 +48,7 @@ fn regions_converge_under_random_faults() {
         Some(seed) => seed..seed + 1,
         None => 0..number_from("LARDER_SIM_SEEDS").unwrap_or(60),
     };
-    let all = [Rules::First, Rules::Second, Rules::Third];
-    let runs = seeds.flat_map(|seed| all.map(|rules| (seed, rules)));
+    let runs = seeds.flat_map(|seed| Rules::ALL.map(|rules| (seed, rules)));
     let failed: Vec<_> =
         runs.filter_map(|run| Some((run, play(run.0, run.1).err()?))).take(5).collect();
     assert!(failed.is_empty(), "{failed:#?}");

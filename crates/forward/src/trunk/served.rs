@@ -336,7 +336,7 @@ mod tests {
     use crate::trunk::WINDOW_BYTES;
 
     #[test]
-    fn input_after_a_silence_waits_for_a_fresh_pong_unless_the_node_is_old() {
+    fn input_after_a_silence_waits_for_a_fresh_pong() {
         let arrive = |streams: &mut Streams, now, frames: &[(StreamId, Frame<'_>)]| {
             let mut bytes = Buffer::default();
             frames.iter().for_each(|(id, frame)| frame.encode(*id, &mut bytes));

@@ -53,7 +53,11 @@ impl<'c> Leaf<'c> {
 
 fn reencode(shown: &[u8]) -> der::Result<Option<(Vec<u8>, SignedParts)>> {
     let Ok(fields) = parse(shown) else { return Ok(None) };
-    let [signed, algorithm, signature] = *parts(AnyRef::from_der(shown)?)? else { return Ok(None) };
+    let whole = AnyRef::from_der(shown)?;
+    let [signed, algorithm, signature] = *parts(whole)? else { return Ok(None) };
+    // The copy gets new tags, so webpki would never see wrong ones.
+    whole.tag().assert_eq(Tag::Sequence)?;
+    signed.tag().assert_eq(Tag::Sequence)?;
     let may_sign =
         fields.key_usage().is_ok_and(|it| it.is_none_or(|it| it.value.digital_signature()));
     let content = if fields.version() == X509Version::V1 && fields.extensions().is_empty() {
