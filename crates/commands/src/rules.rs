@@ -1,5 +1,5 @@
-//! The rules in a command's row: everything that the server must know about a command besides its keys and flags. No other code
-//! recognises a command by its name. The rules have no default, so every row names one of the constants of [`Rules`] or calls
+//! The rules in a command's row: everything that the server must know about a command besides its keys and flags. The server asks
+//! these, and not the name. The rules have no default, so every row names one of the constants of [`Rules`] or calls
 //! [`Rules::write`], and then states its special cases.
 
 use crate::access::Access;

@@ -1,5 +1,5 @@
 //! Loading: files with includes, the command line and the standard input become a [`RawConfig`], and that a
-//! [`Config`]. It must never know what options mean.
+//! [`Config`]. It knows the directives that are no options, such as `include` and `user`, but not what options mean.
 
 use std::fmt;
 use std::io::ErrorKind::{NotADirectory, NotFound};

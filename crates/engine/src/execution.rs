@@ -1,4 +1,4 @@
-//! The one place that runs data commands: for clients, transactions, scripts, clients whose wait for a key ends, slot
+//! Runs data commands: for clients, transactions, scripts, clients whose wait for a key ends, slot
 //! moves, and what an AOF or a primary replays. It knows no connection, no thread and no file.
 
 use std::sync::Arc;

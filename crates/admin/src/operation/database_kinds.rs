@@ -167,7 +167,7 @@ impl KindChange {
         let survey = session.survey();
         if let Some(problem) = unable_member(survey) {
             return Err(Failure::new(problem).advise(
-                "Upgrade or remove that node, or keep such programs on a cluster of one shard.",
+                "Replace or remove that node, or keep such programs on a cluster of one shard.",
             ));
         }
         if let Some(problem) = conditions::serving(survey) {
