@@ -135,7 +135,7 @@ pub(super) fn require_fit(session: &mut Session, no_loss: bool) -> Result<(), Fa
             |error: crate::Error| error.reply().is_some_and(|it| it.starts_with("ERR"));
         if session.pool.call(address, &["CLUSTER", "ROSTER"]).is_err_and(is_unknown) {
             let problem = format!("Node {address} is Redis or Valkey.");
-            let advice = "Upgrade it, or take it out with `larder cluster remove`.";
+            let advice = "Replace it, or take it out with `larder cluster remove`.";
             return Err(Failure::new(problem).advise(advice));
         }
         for name in REQUIRED_OPTIONS.iter().filter(|_| no_loss) {

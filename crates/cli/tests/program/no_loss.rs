@@ -292,5 +292,5 @@ fn a_valkey_member_prevents_the_switch() {
     cluster.expect("create @0 @1 @2 --yes", 0, &[]);
     assert!(!cluster.expect("status @0", 1, &["3 shards"]).contains("has no keepers"));
     let said = cluster[0].ask_error("CLUSTER KEEPERS ON");
-    assert!(said.contains(&cluster[2].id()) && said.contains("Upgrade it"), "{said}");
+    assert!(said.contains(&cluster[2].id()) && said.contains("Replace it"), "{said}");
 }

@@ -243,7 +243,7 @@ fn in_a_cluster_the_server_is_identified_before_psync() {
         forks: std::iter::empty().collect(),
     };
     assert_eq!(
-        reached(&format!("+NODE {ID} {OTHER} 7\r\n")),
+        reached(&format!("+NODE {ID} {OTHER} 7 FORKS\r\n")),
         Ok(vec![Source::Described(described)])
     );
     let other = |node, keys| Ok(vec![Source::Other { node, keys }]);
