@@ -11,7 +11,7 @@ mod workload;
 mod world;
 
 use self::world::World;
-use crate::Rules;
+use crate::rules::Rules;
 use crate::variant::{BROKEN, Variant};
 
 /// The servers switch to newer rules one by one.

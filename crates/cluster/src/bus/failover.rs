@@ -1,4 +1,4 @@
-//! The heartbeat extension on which the promises of failover rest. Releases before 0.6 neither send nor read it.
+//! The heartbeat extension on which the promises of failover rest.
 //!
 //! | Bytes | Content |
 //! |---|---|
@@ -7,7 +7,7 @@
 //! | 10..18 | Its offset |
 //! | 18..26 | The number of its roster, or 0 |
 //! | 26..34 | A digest of that roster |
-//! | 34..42 | Its grant in milliseconds, since 0.7 |
+//! | 34..42 | Its grant in milliseconds |
 //! | 42..50 | For how many milliseconds the receiver has not answered it, since 0.8 |
 //!
 //! Later versions may append fields.
@@ -72,7 +72,7 @@ impl FailoverNotice {
     pub(super) fn decode(payload: &[u8]) -> Option<FailoverNotice> {
         let (flags, rest) = payload.split_first_chunk()?;
         let (known, later) = rest.as_chunks().0.split_first_chunk()?;
-        let [era, offset, number, digest] = known.map(u64::from_be_bytes);
+        let [era, offset, number, digest, grant] = known.map(u64::from_be_bytes);
         let has = |bit: u16| u16::from_be_bytes(*flags) & bit != 0;
         Some(FailoverNotice {
             version: has(HAS_VERSION).then_some(Version { era: Era(era), offset }),
@@ -82,8 +82,8 @@ impl FailoverNotice {
             has_released_lease: has(HAS_RELEASED_LEASE),
             withholds_lease: has(WITHHOLDS_LEASE),
             roster: (number, digest),
-            grant_ms: later.first().and_then(|word| NonZeroU64::new(u64::from_be_bytes(*word))),
-            unanswered_ms: later.get(1).map_or(0, |word| u64::from_be_bytes(*word)),
+            grant_ms: NonZeroU64::new(grant),
+            unanswered_ms: later.first().map_or(0, |word| u64::from_be_bytes(*word)),
             stalls: flags[1] >> STALLS_SHIFT,
         })
     }
@@ -101,7 +101,7 @@ mod tests {
             payload in proptest::collection::vec(any::<u8>(), 0..60),
         ) {
             let notice = FailoverNotice::decode(&payload);
-            prop_assert_eq!(notice.is_some(), payload.len() >= 34);
+            prop_assert_eq!(notice.is_some(), payload.len() >= 42);
             prop_assert_eq!(notice.and_then(|it| FailoverNotice::decode(&it.encode())), notice);
         }
     }

@@ -115,8 +115,8 @@ impl Streams {
         streams
     }
 
-    /// Sends a ping, and returns its number; `None` if the entry node is too old to answer.
-    pub fn ping(&mut self, now: Millis) -> Option<u64> {
+    /// Sends a ping, and returns its number.
+    pub fn ping(&mut self, now: Millis) -> u64 {
         self.pings.send(now, &mut self.output)
     }
 
@@ -148,14 +148,8 @@ impl Streams {
                 Frame::Open => self.open(id)?,
                 Frame::Ping => Frame::Pong.encode(id, &mut self.output),
                 Frame::Pong => self.take_pong(id),
-                Frame::AnswersPings => {
-                    let is_first = !std::mem::replace(&mut self.pings.are_known, true);
-                    match self.proxy {
-                        Some(_) if is_first => self.send_directory(),
-                        Some(_) => {}
-                        None => Frame::OffersSequence.encode(id, &mut self.output),
-                    }
-                }
+                Frame::AnswersPings if self.proxy.is_some() => self.take_greeting(),
+                Frame::AnswersPings => Frame::OffersSequence.encode(id, &mut self.output),
                 Frame::Move(Step::Confirm) => self.take_confirmation(id)?,
                 _ => self.take(id, frame)?,
             }
@@ -375,7 +369,7 @@ mod tests {
     use crate::trunk::WINDOW_BYTES;
 
     #[test]
-    fn input_after_a_silence_waits_for_a_fresh_pong_unless_the_node_is_old() {
+    fn input_after_a_silence_waits_for_a_fresh_pong() {
         let arrive = |streams: &mut Streams, now, frames: &[(StreamId, Frame<'_>)]| {
             let mut bytes = Buffer::default();
             frames.iter().for_each(|(id, frame)| frame.encode(*id, &mut bytes));
@@ -385,9 +379,7 @@ mod tests {
         };
         let (streams, data) = (&mut Streams::default(), [1, 2].map(|id| (id, Frame::Data(b"x"))));
         arrive(streams, 0, &[(1, Frame::Open), (2, Frame::Open)]);
-        assert_eq!(arrive(streams, 5000, &data), [Some(1); 2]);
-        assert!(streams.unsent().is_empty());
-        arrive(streams, 5000, &[(0, Frame::AnswersPings)]);
+        arrive(streams, 0, &[(0, Frame::AnswersPings)]);
         assert_eq!(arrive(streams, 10_000, &data), [Some(0); 2]);
         assert_eq!(arrive(streams, 15_000, &[(1, Frame::Pong)]), [Some(0); 2]);
         let news = [(1, Frame::GivenUp), (2, Frame::Pong)];

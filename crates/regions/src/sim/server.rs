@@ -7,9 +7,10 @@ use larder_base::number::parse_i64;
 use larder_base::time::Millis;
 
 use crate::link::{Arrival, Beat, Ledger, LinkError, Node};
+use crate::rules::Rules;
 use crate::{
-    Clock, Invalidations, Kind, Mark, Marks, Receipt, Received, Rules, Settings, SlotMap, Slots,
-    Stamp, State, Writer,
+    Clock, Invalidations, Kind, Mark, Marks, Receipt, Received, Settings, SlotMap, Slots, Stamp,
+    State, Writer,
 };
 
 pub type Key = Vec<u8>;

@@ -62,9 +62,9 @@ fn check_members(server: &dyn ClusterHost) -> Result<(), String> {
     if server.engine().keyspace.unsharded().is_empty() {
         return Ok(());
     }
-    if let Some(id) = server.cluster().member_before_0_7(true) {
+    if let Some(id) = server.cluster().foreign_member(true) {
         return Err(format!(
-            "The node {id} is not known to run Larder 0.7, so no slot moves while a database is unsharded. Upgrade or remove it"
+            "The node {id} is not known to run Larder, so no slot moves while a database is unsharded. Replace or remove it"
         ));
     }
     server.member_with_other_settings().map_or(Ok(()), |id| {
@@ -102,8 +102,8 @@ pub(super) fn await_list(server: &dyn ClusterHost) -> bool {
 }
 
 impl super::Cluster {
-    /// See [`Core::member_before_0_7`](larder_cluster::membership::Core::member_before_0_7).
-    pub fn member_before_0_7(&self, skips_failed: bool) -> Option<larder_cluster::NodeId> {
-        self.core.lock().as_ref()?.member_before_0_7(skips_failed)
+    /// See [`Core::foreign_member`](larder_cluster::membership::Core::foreign_member).
+    pub fn foreign_member(&self, skips_failed: bool) -> Option<larder_cluster::NodeId> {
+        self.core.lock().as_ref()?.foreign_member(skips_failed)
     }
 }

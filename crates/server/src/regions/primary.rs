@@ -17,7 +17,7 @@ use larder_engine::restrictions::Restriction;
 use larder_protocol::encode::encode_command;
 use larder_regions::link::{Arrival, Ledger, LinkError, Node};
 use larder_regions::{
-    Head, Invalidations, Kind, Malformed, Mark, Marks, Mode, Received, SlotMap, Slots, Stamp, State,
+    Head, Invalidations, Malformed, Mark, Marks, Mode, Received, SlotMap, Slots, Stamp, State,
 };
 use larder_store::{DbIndex, ExpiryMode, View};
 use parking_lot::MutexGuard;
@@ -39,8 +39,6 @@ pub struct Primary<'s> {
     situation: Situation,
     /// A key whose state could not be read. Nothing that was concluded since may be sent.
     damaged: Option<LinkError>,
-    /// Whether a state that was read is that of a JSON document, which the first merge rules lack.
-    pub has_read_document: bool,
     rng: Rng,
     effects: Vec<u8>,
 }
@@ -90,14 +88,7 @@ fn owned_slots(server: &dyn RegionHost) -> Slots {
 impl<'s> Primary<'s> {
     pub fn new(server: &'s dyn RegionHost) -> Primary<'s> {
         let (situation, rng) = (refresh(server), Rng::new(now().0.cast_unsigned()));
-        Primary {
-            server,
-            situation,
-            damaged: None,
-            has_read_document: false,
-            rng,
-            effects: Vec::new(),
-        }
+        Primary { server, situation, damaged: None, rng, effects: Vec::new() }
     }
 
     /// Fails if a state that was read was damaged.
@@ -372,7 +363,6 @@ impl Node for Primary<'_> {
         if let Some(reason) = keys.take_unreadable() {
             self.damaged = Some(unreadable(reason));
         }
-        self.has_read_document |= state.as_ref().is_ok_and(|it| it.head.kind == Kind::Json);
         state.unwrap_or_else(|_| {
             self.damaged = Some(damaged(key));
             State::default()

@@ -40,8 +40,8 @@ impl Worker {
             && let Some(Multiplexed::Stream(stream)) = &client.connection.multiplexed
             // A proxy could not repeat the request.
             && stream.trunk.proxy.is_none()
-            && let Some(ping) = stream.trunk.ping(self.now)
         {
+            let ping = stream.trunk.ping(self.now);
             let (waiter, trunk) = (Arc::clone(waiter), Arc::clone(&stream.trunk));
             return self.trunks.held_pops.push(HeldPop { token, reply, waiter, trunk, ping });
         }

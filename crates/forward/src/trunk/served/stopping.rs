@@ -8,6 +8,7 @@ use crate::trunk::{Frame, Step, StreamId, TrunkError, attach};
 #[derive(Default)]
 pub(super) struct OfProxy {
     directory: Vec<u8>,
+    has_greeted: bool,
     /// Streams that were paused since the last rotation.
     paused: Vec<StreamId>,
     /// Streams whose stop is confirmed, and whose remains wait for room in the trunk.
@@ -34,8 +35,14 @@ impl Streams {
         }
     }
 
-    pub(super) fn send_directory(&mut self) {
-        if let Some(proxy) = self.proxy.as_ref().filter(|_| self.pings.are_known) {
+    pub(super) fn take_greeting(&mut self) {
+        if self.proxy.as_mut().is_some_and(|it| !std::mem::replace(&mut it.has_greeted, true)) {
+            self.send_directory();
+        }
+    }
+
+    fn send_directory(&mut self) {
+        if let Some(proxy) = self.proxy.as_ref().filter(|it| it.has_greeted) {
             attach(&proxy.directory, &mut self.output);
             Frame::Directory.encode(0, &mut self.output);
         }

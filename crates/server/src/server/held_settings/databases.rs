@@ -168,9 +168,9 @@ fn check_support(server: &Server) -> Result<(), String> {
     if server.node.engine.regions.is_on() {
         return Err("A region cannot have unsharded databases".to_owned());
     }
-    server.cluster.member_before_0_7(false).map_or(Ok(()), |id| {
+    server.cluster.foreign_member(false).map_or(Ok(()), |id| {
         Err(format!(
-            "TRYAGAIN The node {id} is not known to run Larder 0.7, which unsharded databases need. Start, upgrade or remove it"
+            "TRYAGAIN The node {id} is not known to run Larder, which unsharded databases need. Start, replace or remove it"
         ))
     })
 }
