@@ -213,7 +213,8 @@ pub fn random_secret() -> Result<String, String> {
     Ok(String::from_utf8_lossy(&secret).into_owned())
 }
 
-fn read_optional(path: &Path) -> Result<Option<String>, String> {
+/// The text of a file; `None` if it does not exist.
+pub fn read_optional(path: &Path) -> Result<Option<String>, String> {
     match fs::read(path).and_then(|file| decode_string(&file).map_err(std::io::Error::other)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => {

@@ -83,12 +83,11 @@ pub fn run(arguments: &Arguments, access: Result<Access, String>, login: &Login)
 
 /// The proxies as a table and an empty line; nothing if there is none.
 fn proxies(survey: &Survey) -> String {
-    let proxies = survey.proxies();
-    let Some(width) = proxies.keys().map(|name| name.len().max("PROXY".len())).max() else {
-        return String::new();
-    };
-    let rows = proxies.iter().map(|(name, clients)| format!("{name:width$}  {clients}\n"));
-    format!("{:width$}  CLIENTS\n{}\n", "PROXY", rows.collect::<String>())
+    let mut rows = vec![["PROXY", "CLIENTS"].map(str::to_owned)];
+    rows.extend(
+        survey.proxies().iter().map(|(name, count)| [(*name).to_owned(), count.to_string()]),
+    );
+    if rows.len() > 1 { console::table(&rows) + "\n" } else { String::new() }
 }
 
 /// Shards in the order of their slots, each primary before its replicas.

@@ -14,7 +14,7 @@ use super::NODES_FILE;
 use crate::endpoint::Endpoint;
 use crate::login::{self, Login};
 use crate::password_file;
-use crate::profile::CA_FILE;
+use crate::profile::{CA_FILE, read_optional};
 
 /// It allows for one lost packet.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -82,10 +82,10 @@ impl Source {
 
 fn read(folder: &Path) -> Result<Vec<Endpoint>, String> {
     let path = folder.join(NODES_FILE);
-    let text = std::fs::read_to_string(&path).map_err(|error| {
+    let text = read_optional(&path)?.ok_or_else(|| {
         format!(
-            "Can't read {}: {error}. Name the folder `proxy` of a profile, or a node.",
-            path.display()
+            "{} has no file {NODES_FILE}. Name the folder `proxy` of a profile, or a node.",
+            folder.display()
         )
     })?;
     parse(password_file::lines(&text).map(str::trim).filter(|line| !line.starts_with('#')))

@@ -19,8 +19,7 @@ impl KnownNodes {
         let folder =
             folder.map(Path::to_owned).or(env::var_os("STATE_DIRECTORY").map(PathBuf::from));
         let seeds: Vec<String> = seeds.iter().map(Address::to_string).collect();
-        let digest: String =
-            Sha256::digest(seeds.join(" ")).iter().take(8).map(|it| format!("{it:02x}")).collect();
+        let digest = hex::encode(Sha256::digest(seeds.join(" ")).split_at(8).0);
         KnownNodes(folder.unwrap_or_else(of_user).join(format!("proxy-{digest}.nodes")))
     }
 
