@@ -21,7 +21,7 @@ use self::stateful_set::StatefulSet;
 use crate::backup::Place;
 use crate::operation::declared::{self, NormalForms};
 use crate::operation::{
-    Consents, Failure, Operator, Options, Outcome, Plan, Session, Task, Wish, reshape,
+    Change, Consents, Failure, Operator, Options, Outcome, Plan, Session, Task, Wish, reshape,
 };
 use crate::pool::Pool;
 use crate::restore::{Existing, Extent, Wanted, check_files, restore};
