@@ -58,6 +58,7 @@ test("reads see pending writes, and bad rows stop no others", async () => {
       for (const { key, value } of changes) database.set(key, value);
     };
     const queue = new WriteBehind(cache, save, { ...policy, refused: (error) => error instanceof RangeError, batchSize: 4, interval: 0.01, maxPending: 10 });
+    await rejects(cache.writeThrough(0, never, policy), /WriteBehind/);
     const rows = new Map([...[0, 1, 2, 3, 4, 5, 6, 7].map((it) => [it, it * 10]), ["é", "text"], ["gone", null]]);
     for (const [key, value] of [[0, -1], ...rows]) await queue.write(key, value);
     await rejects(queue.write("more", 1), /maxPending/);

@@ -99,6 +99,7 @@ class WritesBehind(Quiet):
 
             cache = Cache(client, name)
             queue = WriteBehind(cache, save, ttl=600, refused=ValueError, batch_size=4, interval=0.01, max_pending=10)
+            self.assertRaisesRegex(TypeError, "WriteBehind", cache.write_through, 0, never, ttl=600)
             rows = {**{number: number * 10 for number in range(8)}, key: "text", "gone": None}
             for number, value in [(0, -1), *rows.items()]:
                 queue.write(number, value)

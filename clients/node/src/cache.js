@@ -47,6 +47,7 @@ const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
  * @property {string} prefix
  * @property {() => boolean} isClosed
  * @property {(names: string[]) => void} forget
+ * @property {Cache["writeThrough"]} writeThrough
  */
 
 /** @type {WeakMap<object, Inside>} */
@@ -117,7 +118,13 @@ class Cache {
     };
     this.#member = { store: this.#store, author: { name }, prefix: this.#prefix, scope: this.#scope, everything: `${escaped(this.#prefix)}*`, timeout: settings.timeout };
     this.#store.backlog.join(this.#member);
-    insides.set(this, { parts: this.#parts, prefix: this.#prefix, isClosed: () => Boolean(this.#closing), forget: (names) => this.#forget("keys", names) });
+    insides.set(this, {
+      parts: this.#parts,
+      prefix: this.#prefix,
+      isClosed: () => Boolean(this.#closing),
+      forget: (names) => this.#forget("keys", names),
+      writeThrough: (key, write, options) => this.#writeThrough(key, write, options),
+    });
   }
 
   /** @param {Key} key @param {Call["loader"]} loader @param {Policy} policy */
@@ -279,7 +286,13 @@ class Cache {
   }
 
   /** @param {any} key @param {(key: any) => any} write @param {Omit<Policy, "signal"> & {version?: (value: any) => number | bigint}} options */
-  async writeThrough(key, write, { version, ...rest }) {
+  async writeThrough(key, write, options) {
+    if (this.#parts.pending) throw new TypeError("a cache with a WriteBehind takes no writeThrough, because an older queued write would undo it: call its write");
+    return this.#writeThrough(key, write, options);
+  }
+
+  /** @param {any} key @param {(key: any) => any} write @param {Omit<Policy, "signal"> & {version?: (value: any) => number | bigint}} options */
+  async #writeThrough(key, write, { version, ...rest }) {
     const [name, policy, store] = [this.#name(key), this.#writePolicy(rest), this.#store];
     const token = store.isKnownDown() ? undefined : await store.reserve(name);
     this.#forget("keys", [name]);

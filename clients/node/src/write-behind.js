@@ -11,7 +11,6 @@ const { Worker } = require("./write-worker.js");
 
 /** @implements {Api} */
 class WriteBehind {
-  #cache;
   #inside;
   #queue;
   #plan;
@@ -27,7 +26,6 @@ class WriteBehind {
     if (!(Number.isInteger(batchSize) && batchSize >= 1 && maxPending >= 1 && interval > 0)) throw new RangeError("batchSize and maxPending must be at least 1, and interval above 0");
     this.#lifetime = { ttl, stale };
     checkLifetime(this.#lifetime);
-    this.#cache = cache;
     this.#inside = inside;
     this.#queue = new WriteQueue(inside.parts.store, inside.prefix);
     this.#plan = { save, refused, batchSize, interval };
@@ -45,7 +43,7 @@ class WriteBehind {
       isQueued = true;
       return store.decode(data);
     };
-    await this.#cache.writeThrough(key, append, { ...this.#lifetime, tags }).catch((error) => {
+    await this.#inside.writeThrough(key, append, { ...this.#lifetime, tags }).catch((error) => {
       // The write is safe, and a failed invalidation is repeated.
       if (!isQueued || !(error instanceof CacheError)) throw error;
       store.warn("A queued write was not cached", error);

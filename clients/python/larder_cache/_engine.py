@@ -293,6 +293,8 @@ class Engine(Core):
     async def write_through(
         self, key: Key, write: Callable[[Any], Any], lifetime: Lifetime, tags: Sequence[str], version: Callable[[Any], int] | None,
     ) -> Any:
+        if self.pending:
+            raise TypeError("a cache with a WriteBehind takes no write_through, because an older queued write would undo it: call its write")
         name, scoped = self.name(key), self.scoped(checked_tags(tags))
         token = await self.reserve(name)
         try:
