@@ -301,6 +301,7 @@ cluster-preferred-endpoint-type: {"pattern":"ip|hostname|unknown-endpoint"}
 cluster-blacklist-ttl: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 cluster-slot-stats-enabled: {"pattern":"yes|no|cpu|net|cpu net|net cpu"}
 cluster-restart-wait: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
+cluster-end-busy-scripts: {"pattern":"yes|no"}
 cluster-manual-failover-timeout: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 slot-migration-max-failover-repl-bytes: {"pattern":"-?[0-9]+","range":["-1","9223372036854775807"]}
 cluster-slot-migration-log-max-len: {"pattern":"-?[0-9]+","range":["0","2147483647"]}

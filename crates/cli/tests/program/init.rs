@@ -76,7 +76,7 @@ fn a_further_run_changes_only_what_was_asked() {
     assert_eq!(changed("init p --renew", "Copy"), ["node.crt node.key"; 3].join(" "));
     assert_eq!(
         changed("init p 10.0.0.4=a", "cluster.json.new"),
-        "cluster-urls haproxy-a.cfg haproxy-b.cfg haproxy-c.cfg haproxy.cfg backup.env prometheus.yml larder.conf larder.conf larder.conf profile.json"
+        "cluster-urls haproxy-a.cfg haproxy-b.cfg haproxy-c.cfg haproxy.cfg backup.env prometheus.yml larder.conf larder.conf larder.conf profile.json nodes"
     );
     let balancer = fs::read_to_string(folder.path("p/application/haproxy-a.cfg")).unwrap();
     assert!(balancer.contains(" 10.0.0.4:6380\n") && balancer.matches(":6380 backup").count() == 3);

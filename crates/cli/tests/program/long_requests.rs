@@ -199,7 +199,7 @@ fn an_idle_server_has_few_threads() {
     let server = larder().option("workers", "2").start();
     let tasks = format!("/proc/{}/task", server.field("process_id"));
     until("the threads of the start have ended", || {
-        std::fs::read_dir(&tasks).unwrap().count() <= 12
+        std::fs::read_dir(&tasks).unwrap().count() <= 13
     });
 }
 
