@@ -65,6 +65,27 @@ fn an_endless_script_is_ended_or_discarded_by_a_failover() {
 
 #[test]
 #[ignore = "needs several servers"]
+fn an_endless_script_is_discarded_in_no_loss_mode() {
+    let cluster = shard("appendonly yes\nappendfsync always");
+    until("the mode is on", || cluster[0].ask_any("CLUSTER NO-LOSS ON") == "OK");
+    until("a write is confirmed", || {
+        cluster[0].try_ask("SET key value").is_ok_and(|it| it == "OK")
+    });
+    until("the replicas are members", || {
+        cluster[0].log().matches("replies wait for it").count() >= 2
+    });
+    let mut caller = cluster[0].connect();
+    caller.send(["EVAL", &format!("redis.call('rpush', KEYS[1], 'half') {ENDLESS}"), "1", "queue"]);
+    until("a replica takes over", || {
+        drop(cluster[0].try_ask("LLEN queue"));
+        successor(&cluster, 1).is_some()
+    });
+    until("the script ends", || cluster[0].log().contains("A script was ended by the failover"));
+    until("the former primary is in sync", || is_in_sync(&cluster[0]));
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn a_script_that_may_go_on_is_a_finding_and_gives_way_to_a_forced_failover() {
     let lines = "cluster-node-timeout 2000\nbusy-reply-threshold 100\ncluster-end-busy-scripts no\nworkers 2";
     let cluster = Operated::start("abc", lines);

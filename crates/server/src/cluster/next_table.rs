@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use larder_cluster::membership::Action;
+use larder_cluster::roster::Orders;
 use larder_cluster::routing::{ClusterState, RoutingTable};
 
 use super::host::ClusterHost;
@@ -54,6 +55,7 @@ impl NextTable {
                 | Action::Deliver { .. }
                 | Action::Log(..)
                 | Action::Route(_)
+                | Action::Obey(Orders { is_gated: true, .. })
                 | Action::SettingsSummaryChanged
                 | Action::SettingsReceived { .. }
         );

@@ -16,6 +16,7 @@ use super::host::ClusterHost;
 use crate::durability::gate::{Promise, Watermark};
 use crate::replication::history::keep_history;
 use crate::replication::roles;
+use crate::system::clock::uptime_ms;
 use crate::system::log::warning;
 
 impl Cluster {
@@ -61,6 +62,16 @@ pub(super) fn obey(server: &dyn ClusterHost, mut orders: Orders) {
             server.engine().journal.ring();
         }
         return;
+    }
+    let is_shut =
+        old.is_gated && orders.is_gated && orders.lease.is_none_or(|it| it <= uptime_ms());
+    if is_shut && server.node().scripts.slow.busy().is_some() {
+        // The script may never end, and the bus must learn of the successor that ends it. The old count stays, so the orders that
+        // open the gate again first fail the replies of the commands that are running now.
+        if old.failures != orders.failures {
+            gate.fail_waits();
+        }
+        return no_loss.obey(server.node(), gate, Orders { failures: old.failures, ..orders });
     }
     // No command is between its admission and its end here.
     server.node().exclusively(|_| {
