@@ -62,6 +62,19 @@ pub fn candidates<'a>(saved: &'a Map, nodes: &[Map]) -> Vec<(&'a str, &'a str)> 
     saved.iter().filter(is_candidate).map(|(name, value)| (&**name, &**value)).collect()
 }
 
+/// Removes the `saved` options that a target in no-loss mode would refuse.
+pub fn keep_durability(saved: &mut Map, warnings: &mut Vec<String>) {
+    for (name, needed) in [("appendonly", "yes"), ("appendfsync", "always")] {
+        if let Some(value) = saved.get(name).filter(|value| *value != needed) {
+            let option = shown(name, value);
+            warnings.push(format!(
+                "The backup's {option} is left out, because the target is in no-loss mode."
+            ));
+            saved.remove(name);
+        }
+    }
+}
+
 /// Compares the `saved` options with those of each node of the target.
 pub fn choose(
     saved: &Map,
@@ -200,6 +213,16 @@ mod tests {
             _ => unreachable!(),
         };
         (choice.changes.iter().map(text).collect::<Vec<_>>().join(","), choice.warnings.join("\n"))
+    }
+
+    #[test]
+    fn a_target_in_no_loss_mode_keeps_its_fsync() {
+        let options = [("appendonly", "yes"), ("appendfsync", "everysec")];
+        let mut saved: Map = options.map(|(name, value)| (name.into(), value.into())).into();
+        let mut warnings = Vec::new();
+        keep_durability(&mut saved, &mut warnings);
+        assert_eq!(saved.keys().collect::<Vec<_>>(), ["appendonly"]);
+        assert!(warnings.concat().contains("appendfsync 'everysec' is left out"));
     }
 
     #[test]

@@ -147,7 +147,13 @@ fn choose(session: &mut Session, backup: &Backup, wanted: Wanted<'_>) -> Result<
         };
         let is_cluster = !session.layout().is_standalone;
         match chosen {
-            Ok(chosen) => choice.add(options::choose(saved, &present, &chosen, wanted, is_cluster)),
+            Ok(chosen) => {
+                let mut saved = saved.clone();
+                if session.layout().is_no_loss {
+                    options::keep_durability(&mut saved, &mut choice.warnings);
+                }
+                choice.add(options::choose(&saved, &present, &chosen, wanted, is_cluster));
+            }
             Err(failure) => {
                 let insists = wanted.data.is_none();
                 choice.warnings.push(left_out("The backup's options", failure, insists)?);
