@@ -55,6 +55,7 @@ fn coded(error: Error) -> CommandError {
 
 fn valkey_code(error: &Error) -> ValkeyCode {
     match error {
+        Error::Syntax { reason: "recursion limit exceeded", .. } => ValkeyCode::Limit,
         Error::Encoding | Error::Syntax { .. } | Error::Path(_) | Error::Cbor => ValkeyCode::Syntax,
         Error::TooMuchWork | Error::TooDeep | Error::TooLarge | Error::TooMuchSpace => {
             ValkeyCode::Limit

@@ -344,9 +344,12 @@ impl<'a> Options<'a> {
             text_fields: searched.map(|(at, _)| at).collect(),
         };
         let mut query = match query::parse(text, &context) {
-            Err(_) if self.dialect == 1 && !self.names_dialect && !self.params.is_empty() => {
+            Err(first) if self.dialect == 1 && !self.names_dialect && !self.params.is_empty() => {
                 (self.dialect, context.dialect) = (2, 2);
-                query::parse(text, &context)?
+                // An error with a code names a limit, which says more than a syntax error.
+                let has_code = first.as_bytes().starts_with(b"ERR ");
+                query::parse(text, &context)
+                    .map_err(|second| if has_code { first } else { second })?
             }
             parsed => parsed?,
         };

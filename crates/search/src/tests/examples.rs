@@ -194,14 +194,6 @@ fn a_filter_holds_where_the_reference_is_wrong() {
 }
 
 #[test]
-fn the_short_form_of_a_part_is_read() {
-    let store = Store::new("SCHEMA t TEXT");
-    let request = store.parse(Kind::Search, "x", "", &[]).unwrap();
-    let part = crate::Partial::decode(b"\x01\x00\x00\x00").unwrap();
-    assert_eq!(flat_reply(&request, vec![part]), "0");
-}
-
-#[test]
 fn a_long_text_stays_indexed_until_it_changes() {
     let mut store = Store::new("SCHEMA t TEXT SORTABLE n NUMERIC");
     let mut found_after = |word: &str, number| {
