@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use larder_admin::Address;
-use larder_net::{Listener, raise_descriptor_limit};
+use larder_net::{Listener, Stream, raise_descriptor_limit};
 use larder_proxy::Settings;
 use larder_server::config::Supervision;
 use larder_server::system::log;
@@ -149,6 +149,12 @@ fn listen(arguments: &Arguments) -> Result<Vec<Entrance>, String> {
 
 fn unix_entrance(path: &Path, is_reader: bool) -> Result<Entrance, String> {
     let place = path.display().to_string();
+    // Listening replaces the file of a socket.
+    if Stream::connect_unix(&place).is_ok() {
+        return Err(format!(
+            "Another program listens on {place}. Stop it, or choose another path."
+        ));
+    }
     // Like a loopback port, it is open to all local users, who must still log in.
     let listener = Listener::unix(path, 0o666, None, BACKLOG)
         .map_err(|error| format!("Can't listen on {place}: {error}."))?;

@@ -12,8 +12,8 @@ use crate::written::Unconfirmed;
 
 /// Longer than a client waits in a proxy, with some room for the difference between two clocks.
 const VALID_MS: u64 = 15_000;
-/// A session with longer names does not move.
-const BYTES_MAX: usize = 64 << 10;
+/// A session with longer names and scripts does not move. The ticket shares an attachment with the requests that have not run.
+const BYTES_MAX: usize = 640 << 10;
 
 /// All the state that may move.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,9 +28,11 @@ pub struct Ticket {
     pub switches: [bool; 5],
     /// The names of the client and of its library, and the library's version.
     pub names: [Vec<u8>; 3],
+    /// The sources of the scripts that it has used. Clients send a source once per connection.
+    pub scripts: Vec<Vec<u8>>,
     /// The node that has stopped the stream.
     pub origin: NodeId,
-    /// Its shard.
+    /// The shard that it belonged to at the last write.
     pub shard: Option<NodeId>,
     /// Where the last write that ran there ended.
     pub last_write: Option<Position>,
@@ -57,6 +59,7 @@ impl Ticket {
         out.push(self.db);
         out.extend(self.switches.map(u8::from));
         self.names.iter().for_each(|name| put_bytes(&mut out, name));
+        put_list(&mut out, &self.scripts, |out, source| put_bytes(out, source));
         for ids in [&[self.origin], self.shard.as_slice(), &self.unconfirmed.nodes] {
             put_list(&mut out, ids, |out, id| out.extend_from_slice(id.as_bytes()));
         }
@@ -101,11 +104,23 @@ impl Ticket {
         let (user, db) = (reader.list(name)?.pop(), reader.byte()?);
         let switches = reader.array::<5>()?.map(|byte| byte != 0);
         let names = [name(&mut reader)?, name(&mut reader)?, name(&mut reader)?];
+        let scripts = reader.list(name)?;
         let origin = reader.list(read_id)?.pop().ok_or(Malformed)?;
         let (shard, nodes) = (reader.list(read_id)?.pop(), reader.list(read_id)?);
         let last_write = reader.list(position)?.pop();
         let unconfirmed = Unconfirmed { nodes, may_be_lost: reader.flag()? };
-        Ok(Ticket { issued, user, db, switches, names, origin, shard, last_write, unconfirmed })
+        Ok(Ticket {
+            issued,
+            user,
+            db,
+            switches,
+            names,
+            scripts,
+            origin,
+            shard,
+            last_write,
+            unconfirmed,
+        })
     }
 }
 
@@ -130,6 +145,7 @@ mod tests {
                 user: Some(user),
                 db,
                 switches,
+                scripts: vec![name.clone(), Vec::new()],
                 names: [name, Vec::new(), b"1.0".to_vec()],
                 origin: id,
                 shard: Some(id),

@@ -66,7 +66,7 @@ pub(crate) struct Stream {
 
 impl Client {
     fn held_bytes(&self) -> usize {
-        self.output.bytes().len() + self.returned.bytes().len()
+        self.output.bytes().len() + self.returned.bytes().len() + self.opening.ticket.len()
     }
 
     pub fn has_requests(&self) -> bool {
@@ -292,7 +292,7 @@ impl Proxy {
         attach(&client.opening.encode(), out);
         Frame::Open.encode(stream_id, out);
         trunk.streams.insert(stream_id, id);
-        client.opening.ticket = Vec::new();
+        self.held_bytes -= std::mem::take(&mut client.opening.ticket).len();
         client.place = Place::On(Stream {
             trunk: trunk_id,
             id: stream_id,
@@ -342,7 +342,7 @@ impl Proxy {
         *client.returned.end() = [remains.unrun, rest.bytes()].concat();
         client.opening.ticket = remains.ticket.to_vec();
         client.place = Place::Waiting { since: self.now, home };
-        self.hold(remains.unrun.len());
+        self.hold(remains.unrun.len() + remains.ticket.len());
         self.place(id);
         Ok(())
     }

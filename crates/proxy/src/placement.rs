@@ -55,7 +55,11 @@ impl Proxy {
         else {
             return;
         };
-        match self.choose(client.opening.is_reader, *home) {
+        // A ticket may be large.
+        let has_room = |(_, trunk): &(Rank, TrunkId)| {
+            client.opening.ticket.is_empty() || !self.trunks.get(trunk).is_some_and(Trunk::is_full)
+        };
+        match self.choose(client.opening.is_reader, *home).filter(has_room) {
             _ if self.is_draining => self.end_stream(id),
             Some((_, trunk)) => self.open(id, trunk),
             None if self.now.since(*since) < WAIT_MS_MAX => self.waiting.push_back(id),

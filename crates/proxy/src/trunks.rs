@@ -113,8 +113,9 @@ impl Proxy {
     pub fn note_sent(&mut self, id: TrunkId, count: usize) {
         let Some(trunk) = self.trunks.get_mut(&id) else { return };
         trunk.output.consume(count, 2 * WINDOW_BYTES);
-        if !trunk.is_full() && !trunk.starved.is_empty() {
+        if !trunk.is_full() && (!trunk.starved.is_empty() || !self.waiting.is_empty()) {
             std::mem::take(&mut trunk.starved).into_iter().for_each(|it| self.feed(it));
+            self.place_waiting();
         }
     }
 

@@ -56,6 +56,9 @@ fn a_session_and_its_blocked_request_follow_the_primary_and_a_subscriber_is_clos
     until("the client is on the primary", || {
         cluster.primaries() == [node_of(&mut client, &cluster)]
     });
+    let source = format!("return 7 -- {}", "long ".repeat(50_000));
+    let digest = client.ask(["EVAL", "return redis.sha1hex(ARGV[1])", "0", &source]).text();
+    client.ask(["EVAL", &source, "0"]);
     subscriber.ask("SUBSCRIBE news");
     worker.send_all(["BRPOP jobs 0", "PING"]);
     reader.send("XREAD BLOCK 0 STREAMS events $");
@@ -76,6 +79,7 @@ fn a_session_and_its_blocked_request_follow_the_primary_and_a_subscriber_is_clos
     assert_eq!(client.ask("WAIT 1 0"), client.ask("WAIT 1 0"));
     assert!(client.ask_error("GET other").starts_with("NOPERM"));
     assert_eq!(client.ask("GET shop:1"), "one");
+    assert_eq!(client.ask(["EVALSHA", &digest, "0"]), 7);
     proxy.connect().pipeline(["RPUSH jobs first", "XADD events 1-1 kind new"]);
     assert!(
         worker.read().contains("first") && worker.read() == "PONG" && reader.read().contains("1-1")
@@ -93,7 +97,7 @@ fn counters_are_exact_through_failovers_and_restarts() {
             let (mut client, mut sent) = (proxy.connect(), 0);
             while !is_over.load(Ordering::Relaxed) {
                 let requests = (0..depth).map(|at| format!("INCR count:{}", at % 2 * 2));
-                sent += client.pipeline(requests).len() as i64;
+                sent += i64::try_from(client.pipeline(requests).len()).unwrap();
                 std::thread::sleep(Duration::from_millis(1));
             }
             sent
@@ -115,6 +119,22 @@ fn counters_are_exact_through_failovers_and_restarts() {
         });
         let counts = proxy.connect().pipeline(["INCRBY count:0 0", "INCRBY count:2 0"]);
         assert_eq!(counts[0].integer() + counts[1].integer(), sent);
+    }
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn clients_that_have_written_outlive_their_shard() {
+    let cluster = cluster(2);
+    let proxy = proxy(&cluster);
+    let mut clients = [(); 8].map(|()| proxy.connect());
+    clients.iter_mut().for_each(|it| drop(it.pipeline(["INCR count:0", "INCR count:2"])));
+    cluster.expect("apply @0 @1 @2 @3 --shards 1 --replicas 3 --allow-risk --yes", 0, &[]);
+    for client in &mut clients {
+        until("the client is on the primary", || {
+            cluster.primaries() == [node_of(client, &cluster)]
+        });
+        assert_eq!(client.ask("GET count:2"), "8");
     }
 }
 

@@ -8,6 +8,7 @@ use larder_cluster::NodeId;
 use larder_forward::link::Profile;
 use larder_forward::part::{Lane, LinkId, Watched};
 use larder_forward::subscriptions::Subscriptions;
+use larder_script::ScriptDigest;
 
 use super::names::Names;
 use crate::working_memory::gathering::Gatherer;
@@ -39,6 +40,8 @@ pub struct Forwarding {
     pub presence: Option<Arc<()>>,
     /// How far the node has come in closing it, because the node is leaving.
     pub parting: Option<Parting>,
+    /// The scripts that a proxy's client has used, oldest first. They move with it.
+    pub scripts: Vec<ScriptDigest>,
 }
 
 impl Forwarding {
@@ -48,6 +51,20 @@ impl Forwarding {
             + self.watch.as_ref().map_or(0, |watch| watch.keys.memory())
             + self.subscribed.as_ref().map_or(0, |names| names.memory())
             + self.usual_links.capacity() * size_of::<((Lane, NodeId), LinkId)>()
+            + self.scripts.capacity() * size_of::<ScriptDigest>()
+    }
+
+    /// Remembers a script for the next move.
+    pub fn note_script(&mut self, digest: ScriptDigest) {
+        /// Only an application that writes values into its sources has more, and it sends each with EVAL.
+        const SCRIPTS_MAX: usize = 256;
+        if self.scripts.contains(&digest) {
+            return;
+        }
+        if self.scripts.len() == SCRIPTS_MAX {
+            self.scripts.remove(0);
+        }
+        self.scripts.push(digest);
     }
 
     /// Forgets the links of the worker that the connection leaves.

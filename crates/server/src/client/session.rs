@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicBool;
 
 use larder_acl::User;
 use larder_base::time::Millis;
+use larder_cluster::NodeId;
 use larder_cluster::replication::{Offset, Position, ReplicaState, ReplicationId};
 use larder_commands::Flags;
 use larder_commands::cost::Estimate;
@@ -222,22 +223,32 @@ pub struct ReplicationPart {
     /// Where its unconfirmed writes have run, if it forwards.
     pub written: Written,
     /// The position of that last write, if this node has since left the history in which it ran.
-    pub left_behind: Option<Box<Position>>,
+    pub left_behind: Option<Box<LastWrite>>,
 }
 
 impl ReplicationPart {
     /// The position of the client's last write here, if the node's present history is `history`.
-    pub fn last_write(&self, history: ReplicationId) -> Option<Position> {
+    pub fn last_write(&self, history: ReplicationId, shard: Option<NodeId>) -> Option<LastWrite> {
         let offset = self.last_write_end;
-        let earlier = self.left_behind.as_deref().filter(|it| it.offset == offset);
-        (offset > Offset(0)).then(|| earlier.copied().unwrap_or(Position { id: history, offset }))
+        let earlier = self.left_behind.as_deref().filter(|it| it.position.offset == offset);
+        let present = LastWrite { position: Position { id: history, offset }, shard };
+        (offset > Offset(0)).then(|| earlier.copied().unwrap_or(present))
     }
 
-    /// This node has lost its slots, which it has served in `history`.
-    pub fn note_demotion(&mut self, history: ReplicationId) {
+    /// This node has lost its slots, which it has served in `history` and for `shard`.
+    pub fn note_demotion(&mut self, history: ReplicationId, shard: Option<NodeId>) {
         self.written.note_demotion(self.last_write_end);
-        self.left_behind = self.last_write(history).map(Box::new);
+        self.left_behind = self.last_write(history, shard).map(Box::new);
     }
+}
+
+/// Where a session's last write is.
+#[derive(Clone, Copy, Debug)]
+pub struct LastWrite {
+    /// Its end in the stream of its shard.
+    pub position: Position,
+    /// That shard. A node that has given its last slots away joins another.
+    pub shard: Option<NodeId>,
 }
 
 /// What the other end of a session is.

@@ -189,6 +189,7 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
     let is_replaced = loses_slots && !server.cluster().is_before_deadline(now());
     let is_demoted = loses_slots && table.own_slots.is_empty();
     let history = is_demoted.then(|| server.replication().state().history.id);
+    let shard = server.cluster().table().myself().and_then(|me| me.shard);
     server.cluster().install(table);
     // Dormant workers must also learn when an outage began.
     server.node().workers.iter().for_each(|worker| worker.mailbox.wake());
@@ -200,7 +201,7 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
             redirect_waiting(server, client);
             // What it wrote may not have reached the new primary.
             if let Some(history) = history {
-                client.session.replication.note_demotion(history);
+                client.session.replication.note_demotion(history, shard);
             }
             client.session.delivery.overflown |=
                 client.session.delivery.wrote && (is_replaced || server.replication().is_replica());

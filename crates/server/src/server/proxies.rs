@@ -73,12 +73,10 @@ impl Server {
         // Only a shutdown drains it. After a demotion, the proxy decides.
         connection.forwarding.presence = Some(self.shutdown.drain.presence());
         if !opening.ticket.is_empty()
-            && let Err(reason) = self.resume(session, &opening.ticket, now)
+            && let Err(reason) = self.resume(&mut client, &opening.ticket, now)
         {
-            verbose(&format!(
-                "The client at {} cannot move here: {reason}",
-                session.remote.address
-            ));
+            let address = &client.session.remote.address;
+            verbose(&format!("The client at {address} cannot move here: {reason}"));
             self.abandon(admitted);
             return None;
         }
@@ -86,23 +84,26 @@ impl Server {
     }
 
     /// The signed state of a session; `None` if it cannot be signed.
-    pub fn ticket_for(&self, session: &Session, now: Millis) -> Option<Vec<u8>> {
+    pub fn ticket_for(&self, client: &Client, now: Millis) -> Option<Vec<u8>> {
+        let Client { connection, session } = client;
+        let source = |digest| Some(self.node.scripts.known.find(digest)?.source().to_vec());
         let (table, part, modes) = (self.cluster.table(), &session.replication, &session.modes);
         let me = table.myself()?;
         let needs_login =
             session.username() != larder_acl::DEFAULT || self.protected.load(Ordering::Acquire);
         let is_resp3 = session.version == Version::Resp3;
         let origin = (me.id, !table.own_slots.is_empty());
-        let history = self.replication.state().history.id;
+        let last_write = part.last_write(self.replication.state().history.id, me.shard);
         let ticket = Ticket {
             issued: now,
             user: (session.login.authenticated && needs_login).then(|| session.username().to_vec()),
             db: session.db.0,
             switches: [is_resp3, modes.no_touch, modes.no_evict, modes.reads_here, modes.redirects],
             names: [&session.name, &session.lib.0, &session.lib.1].map(Vec::clone),
+            scripts: connection.forwarding.scripts.iter().filter_map(source).collect(),
             origin: me.id,
-            shard: me.shard,
-            last_write: part.last_write(history),
+            shard: last_write.and_then(|it| it.shard),
+            last_write: last_write.map(|it| it.position),
             unconfirmed: part.written.export(part.last_write_end, origin, &self.cluster.losses),
         };
         ticket.seal(self.ticket_secret().as_ref())
@@ -115,7 +116,8 @@ impl Server {
         })
     }
 
-    fn resume(&self, session: &mut Session, ticket: &[u8], now: Millis) -> Result<(), String> {
+    fn resume(&self, client: &mut Client, ticket: &[u8], now: Millis) -> Result<(), String> {
+        let Client { connection, session } = client;
         let ticket = Ticket::open(ticket, self.ticket_secret().as_ref(), now)
             .map_err(|invalid| invalid.to_string())?;
         if usize::from(ticket.db) >= self.node.engine.keyspace.databases() {
@@ -129,6 +131,11 @@ impl Server {
                 session.login.authenticated = true;
             }
             None => session.login.cleared = None,
+        }
+        for source in &ticket.scripts {
+            let script = self.node.scripts.known.eval(source);
+            let script = script.map_err(|_| "one of its scripts does not compile here")?;
+            connection.forwarding.note_script(*script.digest());
         }
         let (modes, is_resp3) = (&mut session.modes, ticket.switches[0]);
         [_, modes.no_touch, modes.no_evict, modes.reads_here, modes.redirects] = ticket.switches;
@@ -168,7 +175,7 @@ impl Server {
         part.written = Written::import(others, settled, &self.cluster.losses);
         if let Some(last) = last.filter(|_| !is_owner) {
             // A replica may only be behind, so the primary to which the client moves next decides.
-            part.note_demotion(last.id);
+            part.note_demotion(last.id, ticket.shard);
         }
         Ok(())
     }

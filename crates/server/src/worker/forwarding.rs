@@ -14,6 +14,7 @@ use larder_protocol::encode_command;
 use parking_lot::MutexGuard;
 
 use super::Worker;
+use super::proxied::note_script;
 use super::serving::Ran;
 use crate::blocking::Waiter;
 use crate::client::connection::Client;
@@ -52,6 +53,7 @@ impl Worker {
         let Some(entry) = self.server.node.engine.registry.find(args.at(0)) else {
             unreachable!("only a known command is forwarded")
         };
+        note_script(client, entry, args);
         let lent = (&mut state.stats, self.rng.next_u64());
         match self.forwarder.forward(turn!(self), (client, token), (entry, args), lent) {
             Taken::Pending => Ran::Forwarded,
@@ -68,6 +70,7 @@ impl Worker {
         (entry, args): (Entry, Args<'_>),
         start: usize,
     ) {
+        note_script(client, entry, args);
         let Client { connection, session } = &mut *client;
         // A message to a shard channel counts too.
         let is_sent = entry.command.flags.has(Flags::MAY_REPLICATE) && session.multi.is_none();

@@ -54,8 +54,8 @@ fn a_write_through_travels_and_a_load_does_not() {
     b.ask("CACHE.SET c:written old TTL 600000");
     let load = a.server.ask("CACHE.GET c:loaded")[2].text();
     let write = a.server.ask("CACHE.RESERVE c:written 600000").text();
-    assert_eq!(a.ask(&format!("CACHE.SET c:loaded new TTL 600000 TOKEN {load}")), "1");
-    assert_eq!(a.ask(&format!("CACHE.SET c:written new TTL 600000 TOKEN {write}")), "1");
+    assert_eq!(a.ask(format!("CACHE.SET c:loaded new TTL 600000 TOKEN {load}")), "1");
+    assert_eq!(a.ask(format!("CACHE.SET c:written new TTL 600000 TOKEN {write}")), "1");
     b.until("EXISTS c:written", "0");
     settle(&[&a, &b]);
     assert_eq!(a.ask("CACHE.PEEK c:written"), "hit new nil");
