@@ -34,7 +34,7 @@ from django.utils.functional import SimpleLazyObject
 from django.views.decorators.cache import cache_page as plain_cache_page
 from django_redis import get_redis_connection
 from django_redis.cache import RedisCache as DjangoRedis
-from larder_cache import AsyncCache, Cache, CacheError, add_tags
+from larder_cache import AsyncCache, Cache, CacheError, WriteBehind, add_tags
 from larder_cache.django import LarderCache, cache_page
 from larder_cache.testing import AsyncMemoryClient, MemoryClient
 from stage import HERE, User, cluster, folder, names, reserve_port, server, until
@@ -496,6 +496,17 @@ class Deletions(unittest.TestCase):
             rows.write_through("written", lambda _: "uncommitted", ttl=600)
             assert elsewhere(lambda: [cache.get(key), rows.get(key), rows.get("written")]) == ["old", "old", None]
         assert cache.get_or_set(key, "new") == cache.get(key) == "new"
+
+    def test_a_transaction_caches_no_refreshed_value_and_saves_no_queue(self) -> None:
+        rows, saved = Cache(server().client, next(names)), []
+        queue = WriteBehind(Cache(server().client, next(names)), saved.extend, ttl=600)
+        queue.write("k", 1)
+        with transaction.atomic():
+            assert rows.refresh("k", lambda _: "uncommitted", ttl=600) == "uncommitted"
+            assert elsewhere(lambda: rows.get("k")) is None
+            self.assertRaisesRegex(RuntimeError, "transaction", queue.flush)
+        queue.flush()
+        assert [it.value for it in saved] == [1]
 
     def test_a_cache_repeats_its_invalidations_too(self) -> None:
         one = Cache(server().client, next(names))

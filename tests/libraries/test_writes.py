@@ -137,6 +137,18 @@ class WritesBehind(Quiet):
         queue.stop()
         assert [it.value for it in saved] == [1, 2] and saved[0].version < saved[1].version
 
+    def test_a_save_that_only_returns_a_coroutine_loses_no_write(self):
+        async def save(changes):
+            pass
+
+        cache, made = Cache(server().client, next(names)), []
+        self.assertRaisesRegex(TypeError, "AsyncWriteBehind", WriteBehind, cache, save, ttl=600)
+        queue = WriteBehind(cache, lambda changes: made.append(save(changes)) or made[-1], ttl=600)
+        queue.write("k", 1)
+        self.assertRaisesRegex(TypeError, "coroutine", queue.flush, PATIENCE)
+        made[0].close()
+        assert queue.stats() == {"pending": 1, "dead_letters": 0}
+
     def test_a_write_during_a_save_is_saved_afterwards(self):
         async def scene(client):
             async def save(changes):

@@ -217,7 +217,11 @@ class Engine(Core):
     async def refresh(self, key: Key, call: Call) -> Any:
         self.check_open()
         name, call.is_warming = self.name(key), True
-        if self.store.hides(name):
+        # The rows of an open transaction may never be committed.
+        is_uncommitted = isinstance(self.runtime, Threads) and is_in_transaction()
+        if is_uncommitted:
+            await self.invalidate([key])
+        if is_uncommitted or self.store.hides(name):
             return (await self.load_aside(call, {name: key}))[name]
         await self.store.backlog.repeat(self.store)
         self.store.end_pauses([name])

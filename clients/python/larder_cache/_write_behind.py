@@ -1,5 +1,6 @@
 """The public classes for write-behind. They differ only in how they run their work."""
 
+import inspect
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, TypedDict, Unpack
@@ -7,10 +8,11 @@ from typing import Any, TypedDict, Unpack
 from ._api import AsyncCache, Cache
 from ._core import Key
 from ._engine import Engine
+from ._frameworks import is_in_transaction
 from ._lifetime import Lifetime, Seconds, Ttl, seconds
 from ._loading import checked_tags
 from ._options import CacheError, CacheTimeout, TagsUnsupported
-from ._runtime import finish, now
+from ._runtime import Threads, finish, now
 from ._write_queue import Change, DeadLetter, WriteQueue
 from ._write_worker import Plan, Worker
 
@@ -61,11 +63,17 @@ class Base:
             except TagsUnsupported as error:
                 engine.store.warn("A queued write was not cached", error)
 
+    def _check_transaction(self) -> None:
+        if isinstance(self._engine.runtime, Threads) and is_in_transaction():
+            raise RuntimeError("the queue cannot be saved within a transaction, whose rollback would lose the writes: call it after the commit")
+
     async def _run(self) -> None:
+        self._check_transaction()
         await Worker(self._engine, self._queue, self._plan, self._stopped).run(until_empty=False)
 
     async def _flush(self, timeout: Seconds) -> None:
         self._engine.check_open()
+        self._check_transaction()
         worker = Worker(self._engine, self._queue, self._plan, self._engine.runtime.event(), now() + seconds(timeout, "timeout"))
         if not await worker.run(until_empty=True):
             raise CacheTimeout("the write-behind queue has not become empty in time: the log has the errors of the database or the cache")
@@ -77,6 +85,8 @@ class WriteBehind(Base):
     def __init__(self, cache: Cache, save: Callable[[list[Change]], object], *, ttl: Ttl, **options: Unpack[QueueOptions]) -> None:
         if not isinstance(cache, Cache):
             raise TypeError("WriteBehind needs a Cache, and AsyncWriteBehind an AsyncCache")
+        if inspect.iscoroutinefunction(save):
+            raise TypeError("an async function for save needs AsyncWriteBehind")
         super().__init__(cache._engine, save, ttl, **options)
 
     def write(self, key: Key, value: Any, *, tags: Sequence[str] = ()) -> None:

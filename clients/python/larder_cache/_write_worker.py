@@ -3,6 +3,7 @@
 A failed batch is split in two, until each bad row is alone. Such a row is then tried by itself, with growing pauses, and holds up no other.
 """
 
+import inspect
 import math
 import secrets
 from collections.abc import Callable
@@ -127,11 +128,13 @@ class Worker:
         self.runtime.spawn(self.renew(saved))
         try:
             async with as_request(None, isinstance(self.runtime, Tasks)) if is_request else nullcontext():
-                await self.runtime.call(self.plan.save, list(map(self.queue.change, batch)))
+                result = await self.runtime.call(self.plan.save, list(map(self.queue.change, batch)))
         except Exception as error:  # noqa: BLE001 - the function and the codec may raise anything
             return error
         finally:
             saved.set()
+        if inspect.isawaitable(result) or inspect.isgenerator(result):
+            raise TypeError(f"save has returned a {type(result).__name__} instead of doing its work, so the writes stay queued")
         return None
 
     async def renew(self, saved: Any) -> None:
