@@ -561,4 +561,6 @@ pub enum Special {
     WholeDatabase,
     /// A control command that lists the names of keys. Read from the subcommand's row.
     NamesKeys,
+    /// Its last argument is the source of a script, which it caches.
+    CachesScript,
 }

@@ -59,6 +59,11 @@ fn a_session_and_its_blocked_request_follow_the_primary_and_a_subscriber_is_clos
     let source = format!("return 7 -- {}", "long ".repeat(50_000));
     let digest = client.ask(["EVAL", "return redis.sha1hex(ARGV[1])", "0", &source]).text();
     client.ask(["EVAL", &source, "0"]);
+    let loaded = client.ask(["SCRIPT", "LOAD", "return 8"]).text();
+    cluster
+        .iter()
+        .filter(|it| it.field("role") == "slave")
+        .for_each(|it| drop(it.ask("SCRIPT FLUSH")));
     subscriber.ask("SUBSCRIBE news");
     worker.send_all(["BRPOP jobs 0", "PING"]);
     reader.send("XREAD BLOCK 0 STREAMS events $");
@@ -80,6 +85,7 @@ fn a_session_and_its_blocked_request_follow_the_primary_and_a_subscriber_is_clos
     assert!(client.ask_error("GET other").starts_with("NOPERM"));
     assert_eq!(client.ask("GET shop:1"), "one");
     assert_eq!(client.ask(["EVALSHA", &digest, "0"]), 7);
+    assert_eq!(client.ask(["EVALSHA", &loaded, "0"]), 8);
     proxy.connect().pipeline(["RPUSH jobs first", "XADD events 1-1 kind new"]);
     assert!(
         worker.read().contains("first") && worker.read() == "PONG" && reader.read().contains("1-1")

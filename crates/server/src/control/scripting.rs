@@ -190,7 +190,10 @@ const SCRIPT: &[Command] = &[
         summary: "Caches a script for EVALSHA, and returns its SHA-1 digest.",
         usage: "script",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        ..SUB.with(Rules::at(Route::All { merge: Merge::AllSucceeded, replicas: true }))
+        ..SUB.with(
+            Rules::at(Route::All { merge: Merge::AllSucceeded, replicas: true })
+                .and(Special::CachesScript),
+        )
     },
 ];
 

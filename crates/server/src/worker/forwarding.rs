@@ -2,6 +2,7 @@
 
 use larder_base::Slot;
 use larder_base::time::Millis;
+use larder_commands::rules::{ScriptForm, Special};
 use larder_commands::{Args, Flags};
 use larder_engine::registry::Entry;
 use larder_forward::request::{Request, Route};
@@ -11,10 +12,10 @@ use larder_forward::trunk::{BLOCKED_AS, FINAL};
 use larder_forward::waiting::Timeout;
 use larder_net::Event;
 use larder_protocol::encode_command;
+use larder_script::ScriptDigest;
 use parking_lot::MutexGuard;
 
 use super::Worker;
-use super::proxied::note_script;
 use super::serving::Ran;
 use crate::blocking::Waiter;
 use crate::client::connection::Client;
@@ -219,6 +220,23 @@ impl Worker {
         self.close_for(state, token, Reason::Output);
         false
     }
+}
+
+/// Remembers the script that a request of a proxy's client names, if it names one.
+#[inline]
+fn note_script(client: &mut Client, entry: Entry, args: Args<'_>) {
+    if !client.session.is_proxied || entry.control.is_none() {
+        return;
+    }
+    let digest = match entry.command.rules.script {
+        Some(ScriptForm::Source) => Some(ScriptDigest::of(args.at(1))),
+        Some(ScriptForm::Digest) => ScriptDigest::parse(args.at(1)),
+        None if entry.command.row(args).rules.has(Special::CachesScript) => {
+            Some(ScriptDigest::of(args.at(2)))
+        }
+        Some(ScriptForm::Function) | None => None,
+    };
+    digest.into_iter().for_each(|digest| client.connection.forwarding.note_script(digest));
 }
 
 fn backlog_max(node: &Node, forwarding: &Forwarding) -> usize {

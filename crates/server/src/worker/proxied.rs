@@ -4,13 +4,9 @@
 use std::collections::BTreeMap;
 
 use larder_base::time::Millis;
-use larder_commands::Args;
-use larder_commands::rules::ScriptForm;
-use larder_engine::registry::Entry;
 use larder_forward::trunk::Step;
 use larder_forward::trunk::proxied::UNRUN_BYTES_MAX;
 use larder_protocol::encode_command;
-use larder_script::ScriptDigest;
 use parking_lot::MutexGuard;
 
 use super::Worker;
@@ -164,23 +160,6 @@ impl Worker {
         }
         Some(request)
     }
-}
-
-/// Remembers the script that a request of a proxy's client names, if it names one.
-#[inline]
-pub(super) fn note_script(client: &mut Client, entry: Entry, args: Args<'_>) {
-    if !client.session.is_proxied || entry.control.is_none() {
-        return;
-    }
-    let digest = match entry.command.rules.script {
-        Some(ScriptForm::Source) => Some(ScriptDigest::of(args.at(1))),
-        Some(ScriptForm::Digest) => ScriptDigest::parse(args.at(1)),
-        None if entry.command.name == "script" && args.is(1, "LOAD") => {
-            Some(ScriptDigest::of(args.at(2)))
-        }
-        Some(ScriptForm::Function) | None => None,
-    };
-    digest.into_iter().for_each(|digest| client.connection.forwarding.note_script(digest));
 }
 
 /// Whether a ticket can hold all that the session's next request may depend on.
