@@ -92,6 +92,8 @@ pub struct Node {
     pub scripts: AllScripts,
     /// The subscribers of other nodes. Its lock is a leaf.
     pub census: RwLock<larder_forward::census::Census>,
+    /// A proxy has connected, so this node has forwarding clients even without a port for them.
+    pub has_met_proxy: AtomicBool,
     /// The bound on the memory that snapshots add.
     pub budget: Budget,
     /// The running syncs, saves and slot moves.
@@ -181,6 +183,7 @@ impl Node {
             functions: FunctionRegistry::default(),
             scripts: AllScripts::default(),
             census: RwLock::default(),
+            has_met_proxy: AtomicBool::new(false),
             budget: Budget::default(),
             long_work: long_work::LongWork::default(),
             stalls: stalls::Stalls::default(),

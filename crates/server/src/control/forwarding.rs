@@ -1,6 +1,8 @@
 //! CLIENT FORWARDING, with which another node opens a link for the requests of its clients, and CLIENT SUBSCRIBERS, which it
 //! sends on such a link. CLIENT PROXY opens the trunk of a proxy.
 
+use std::sync::atomic::Ordering;
+
 use larder_base::modules::Dialect;
 use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
@@ -63,6 +65,7 @@ pub fn begin_proxy(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Co
         ));
     };
     call.leave_worker(Departure::Trunk(Some(args.at(2).to_vec())))?;
+    server.node.has_met_proxy.store(true, Ordering::Relaxed);
     (call.session.via, call.session.modes.no_evict) = (Via::Link, true);
     call.reply().simple(&format!("OK {}", me.id));
     Ok(())

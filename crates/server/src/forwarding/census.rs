@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use larder_cluster::NodeId;
 use larder_cluster::routing::RoutingNode;
@@ -53,12 +54,14 @@ pub(super) fn key(view: &View, node: NodeId) -> Key {
     Key { client: None, lane: Lane::Census, node, profile }
 }
 
-/// The nodes that count this one's subscribers, each with its name spaces. Without a port that forwards, there are none.
-fn recipients(view: &View) -> Vec<(NodeId, [bool; 3])> {
+/// The nodes that count this one's subscribers, each with its name spaces. Without forwarding clients, there are none.
+fn recipients(view: &View, has_met_proxy: bool) -> Vec<(NodeId, [bool; 3])> {
     let (config, table) = (&view.config, &view.table);
     let ports =
         [config.forward_port, config.forward_tls_port, config.reader_port, config.reader_tls_port];
-    let Some(myself) = table.myself().filter(|_| ports != [0; 4]) else { return Vec::new() };
+    let Some(myself) = table.myself().filter(|_| has_met_proxy || ports != [0; 4]) else {
+        return Vec::new();
+    };
     let are_together = |one: &RoutingNode, other: &RoutingNode| {
         one.primary.unwrap_or(one.id) == other.primary.unwrap_or(other.id)
             || one.shard.is_some() && one.shard == other.shard
@@ -85,7 +88,8 @@ impl Forwarder {
     pub(super) fn report_subscribers(&mut self, turn: Turn<'_>) {
         let (pubsub, worker) = (&turn.server.node.engine.pubsub, self.worker);
         self.reports.is_due = false;
-        let recipients = recipients(&self.view);
+        let recipients =
+            recipients(&self.view, turn.server.node.has_met_proxy.load(Ordering::Relaxed));
         if !self.reports.is_active && (recipients.is_empty() || !pubsub.read().has_reported(worker))
         {
             return;
