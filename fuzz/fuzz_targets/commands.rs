@@ -225,6 +225,7 @@ impl Data {
             settings: &self.settings,
             may_block: true,
             in_script: false,
+            dialect: larder_base::modules::Dialect::Redis,
             ready: None,
             reserved: &[],
             omitted: None,

@@ -38,6 +38,7 @@ const LINES: &[(&str, Check, &str)] = &[
     ("client|import-guard", Answered, "CLIENT IMPORT-GUARD JOIN sweep"),
     ("client|kill", Success, "CLIENT KILL ID 999999999"),
     ("client|pause", Success, "CLIENT PAUSE 0 WRITE"),
+    ("client|proxy", Answered, "MULTI ; CLIENT PROXY sweep ; EXEC"),
     ("client|reply", Success, "CLIENT REPLY ON"),
     ("client|subscribers", Answered, "CLIENT SUBSCRIBERS none 0"),
     ("cluster|slot-stats", InCluster, "CLUSTER SLOT-STATS SLOTSRANGE 0 1 ; CLUSTER SLOT-STATS ORDERBY key-count"),
