@@ -42,7 +42,7 @@ pub struct Arguments {
     /// The loopback address to listen on [default: 127.0.0.1, and ::1 if the machine has it]
     #[arg(long, value_name = "ADDRESS")]
     bind: Option<IpAddr>,
-    /// A Unix socket that leads to the primaries. Whoever may enter its folder can connect
+    /// A Unix socket that leads to the primaries. Any user with access to its folder can connect
     #[arg(long, value_name = "PATH")]
     unixsocket: Option<PathBuf>,
     /// A Unix socket for reads that may be stale

@@ -86,7 +86,7 @@ impl Context<'_> {
         outcome
     }
 
-    /// Whether the reply is that of Valkey's modules. A script must read the same replies whoever calls it.
+    /// Whether the reply is that of Valkey's modules. A script must read the same replies for any caller.
     pub fn speaks_valkey(&self) -> bool {
         self.dialect == Dialect::Valkey && !self.in_script
     }

@@ -198,7 +198,7 @@ impl Connection {
         split.bytes.len() + self.input.len()
     }
 
-    /// Puts a RESP request before those bytes. All are parsed anew.
+    /// Puts a RESP request before those bytes. All are parsed again.
     pub fn unread(&mut self, mut request: Vec<u8>) {
         let split = std::mem::take(self.codec.resp()).split;
         request.extend_from_slice(split.as_ref().map_or(&[][..], |split| &split.bytes));
