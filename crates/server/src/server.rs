@@ -6,6 +6,7 @@ pub mod admission;
 pub mod client_limits;
 pub mod damaged_values;
 pub mod delayed_flush;
+mod delivery;
 pub mod drain;
 pub mod eviction;
 mod handshakes;

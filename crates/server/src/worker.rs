@@ -457,9 +457,8 @@ impl Worker {
             self.queues.delivered.add(handle, message, first);
         }
         if let Some(client) = state.client(token)
-            && !forwarding::is_relayed(&self.server, &client.session, message)
             && let had_output = !client.session.out.is_empty()
-            && client.session.push_message(message)
+            && self.server.deliver(&mut client.session, message)
         {
             self.limits.weigh(&self.server, client);
             let is_handled =

@@ -264,7 +264,7 @@ impl CommandRunner<'_> {
             for mail in inbox {
                 if let WorkerMessage::Deliver(_, message, first) = mail {
                     own.hand_over(&message, first);
-                    session.push_message(&message);
+                    server.deliver(session, &message);
                 }
             }
         }

@@ -195,7 +195,7 @@ impl<'w> Call<'_, 'w, '_> {
         }
         let Some(worker) = self.runner.server.node.workers.get(self.runner.worker) else { return };
         for message in worker.messages_for(self.token) {
-            self.session.push_message(&message);
+            self.runner.server.deliver(self.session, &message);
         }
     }
 }

@@ -7,7 +7,6 @@ use larder_commands::{Args, Flags};
 use larder_engine::registry::Entry;
 use larder_forward::request::{Request, Route};
 use larder_forward::scan;
-use larder_forward::subscriptions::is_event_channel;
 use larder_forward::trunk::{BLOCKED_AS, FINAL};
 use larder_forward::waiting::Timeout;
 use larder_net::Event;
@@ -26,7 +25,6 @@ use crate::client::session::{ReplyMode, Session, Via};
 use crate::forwarding::{Taken, Turn};
 use crate::node::Node;
 use crate::node::client_slots::{self, WorkerState};
-use crate::pubsub::Message;
 use crate::server::Server;
 use crate::server::leaving::Reason;
 
@@ -269,20 +267,6 @@ fn annotate(session: &mut Session, entry: Entry, args: Args<'_>, start: usize) {
     if let Some(waiter) = session.waiting.as_ref().filter(|waiter| waiter.args != args.all()) {
         session.out.extend_from_slice(BLOCKED_AS);
         encode_command(&mut session.out, &waiter.args);
-    }
-}
-
-/// Whether a forwarding client gets a message in another way: a replica's keyspace event from the primary, and an ordinary
-/// message that matches a relay's pattern from the cluster bus.
-#[inline]
-pub(super) fn is_relayed(server: &Server, session: &Session, message: &Message) -> bool {
-    match message {
-        _ if session.via == Via::Direct => false,
-        Message::Channel(name, _) | Message::Pattern(_, name, _) if is_event_channel(name) => {
-            server.replication.is_replica()
-        }
-        Message::Pattern(..) => session.via == Via::Link,
-        _ => false,
     }
 }
 

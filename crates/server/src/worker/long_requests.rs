@@ -13,7 +13,6 @@ use parking_lot::MutexGuard;
 use super::Worker;
 use super::batch::Batch;
 use super::execution::Start;
-use super::forwarding::is_relayed;
 use super::hangups::SEARCHED_BYTES_MAX;
 use super::waits::parked;
 use crate::client::connection::Client;
@@ -390,9 +389,7 @@ impl Worker {
             client.session.push_message(message);
         }
         for message in messages {
-            if !is_relayed(&self.server, &client.session, &message) {
-                client.session.push_message(&message);
-            }
+            self.server.deliver(&mut client.session, &message);
         }
         self.server.node.ledger.change(Account::Messages, message_bytes, 0);
         // This has the events reported again that were ignored meanwhile.

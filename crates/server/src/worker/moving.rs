@@ -194,9 +194,7 @@ impl Worker {
         for mail in inbox {
             if let WorkerMessage::Deliver(_, message, first) = mail {
                 own.hand_over(&message, first);
-                if !super::forwarding::is_relayed(&self.server, &client.session, &message) {
-                    client.session.push_message(&message);
-                }
+                self.server.deliver(&mut client.session, &message);
                 continue;
             }
             if let WorkerMessage::Overrun(_) = mail {

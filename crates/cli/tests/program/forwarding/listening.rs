@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::faults::{Stop, move_key_by_key};
-use super::{Cluster, PATIENT, SLOT_OF_A, until};
+use super::{Cluster, PATIENT, SLOT_OF_A, settled, until};
 
 #[test]
 #[ignore = "needs several servers"]
@@ -35,6 +35,31 @@ fn events_and_messages_arrive_once_from_every_shard() {
     cluster.move_slot(SLOT_OF_A, 1, 0);
     until("the new owner has the subscription", || writer.ask_any("SPUBLISH a 3") == "1");
     assert_eq!(listener.next(), "[smessage a 3]");
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_replicas_own_event_is_not_delivered_when_a_subscription_ends() {
+    let cluster = Cluster::start(&["0 16383"], 1, PATIENT);
+    settled(&cluster.nodes);
+    // Only the replica announces events, so any event that its client gets would have been a second one.
+    cluster[1].ask("CONFIG SET notify-keyspace-events E$");
+    let mut listener = cluster.connect(1);
+    listener.ask("HELLO 3; PSUBSCRIBE *");
+    let ends = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _stop = Stop(&ends);
+        scope.spawn(|| {
+            let mut writer = cluster.connect(0);
+            while !ends.load(Ordering::Relaxed) {
+                writer.ask(["SET a 1"; 50].join("; "));
+            }
+        });
+        // UNSUBSCRIBE first takes the client's messages out of its worker's mailbox, where they gather during a long pipeline.
+        let [requests, replies] =
+            ["UNSUBSCRIBE news", "[unsubscribe news 1]"].map(|it| [it; 500].join("; "));
+        (0..100).for_each(|_| listener.expect(&requests, &replies));
+    });
 }
 
 #[test]
