@@ -409,7 +409,7 @@ fn summarize(results: &[StepResult], unmet: &Unmet, total: Duration) -> Result<(
     Ok(())
 }
 
-/// The lines of a failed step's output that report a failure, each with the next one, or else its last lines.
+/// The lines of a failed step's output that report a failure, each with the next one and the values of an assertion, or else its last lines.
 fn cause_in(output: &str) -> String {
     const LINES_MAX: usize = 12;
     const REPORTS_MAX: usize = 100;
@@ -422,8 +422,11 @@ fn cause_in(output: &str) -> String {
             || ["Error: ", "error: ", "error["].iter().any(|start| line.starts_with(start))
     };
     let previous = std::iter::once(&"").chain(&lines);
-    let reports =
-        lines.iter().zip(previous).filter(|(line, last)| is_report(line) || is_report(last));
+    let is_value = |line: &str| line.starts_with("  left: ") || line.starts_with(" right: ");
+    let reports = lines
+        .iter()
+        .zip(previous)
+        .filter(|(line, last)| is_report(line) || is_report(last) || is_value(line));
     let mut shown: Vec<&str> = reports.map(|(line, _)| *line).take(REPORTS_MAX).collect();
     if shown.is_empty() {
         shown.extend(lines.iter().skip(lines.len().saturating_sub(LINES_MAX)));
@@ -502,6 +505,9 @@ mod tests {
         let output =
             "test a ... ok\nthread 'b' panicked at b.rs:1:1:\n1 is not 2\n\ntest c ... ok\n";
         assert_eq!(cause_in(output), "thread 'b' panicked at b.rs:1:1:\n1 is not 2\n");
+        let assertion =
+            "thread 'b' panicked at b.rs:1:1:\nassertion failed\n  left: 1\n right: 2\n";
+        assert_eq!(cause_in(&format!("{assertion}test c ... ok\n")), assertion);
         let without_report = format!("first\n{}", "last\n".repeat(12));
         assert_eq!(cause_in(&without_report), "last\n".repeat(12));
     }
