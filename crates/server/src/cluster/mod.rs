@@ -355,11 +355,11 @@ impl Cluster {
         )
     }
 
-    /// Answers a question about the cluster.
+    /// Answers a question about the cluster. A primary that `is_stuck` does not serve, whatever its table says.
     ///
     /// # Errors
     /// The reason, without a code word.
-    pub fn query(&self, query: &Query) -> Result<Value, CommandError> {
+    pub fn query(&self, query: &Query, is_stuck: bool) -> Result<Value, CommandError> {
         let backlogs = self.backlogs.lock().clone();
         let waiting = |link| backlogs.get(&link).copied().unwrap_or(0);
         let answer = match &*self.core.lock() {
@@ -367,7 +367,7 @@ impl Cluster {
             None => return Err(CommandError("The node is still starting".to_owned())),
         };
         // The core is ahead of the workers by a moment: nobody who reads `ok` may be refused right behind.
-        let serves = self.table().state == ClusterState::Ok;
+        let serves = self.table().state == ClusterState::Ok && !is_stuck;
         answer.map(|value| match value {
             Value::Verbatim(text) if *query == Query::Info && !serves => {
                 Value::Verbatim(text.replacen("cluster_state:ok", "cluster_state:fail", 1))

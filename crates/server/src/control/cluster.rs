@@ -137,7 +137,7 @@ fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
     if let Some(query) = query_of(call.session, name, args) {
         let value = server
             .cluster
-            .query(&query)
+            .query(&query, crate::server::liveness::is_stuck_without_lease(server))
             .map_err(|error| CommandError::new(format!("ERR {error}")))?;
         let hidden = super::valkey_fields::hidden_node_field(&call.runner.server.node);
         write(&mut call.reply(), &value, hidden);

@@ -54,8 +54,8 @@ fn of_running(server: &Server, duty: Duty<'_>) -> Result<(), &'static str> {
         );
     }
     // A primary that no replica can replace serves on as well as it can.
-    if liveness::stuck_ms(server).is_some()
-        && (server.replication.is_replica() || !server.cluster.is_before_deadline(now()))
+    if liveness::is_stuck_without_lease(server)
+        || server.replication.is_replica() && liveness::stuck_ms(server).is_some()
     {
         return Err("A worker of this node does not answer.");
     }

@@ -9,7 +9,7 @@ use crate::node::Node;
 use crate::observe::metric::{self, Kind, Labels};
 use crate::observe::sections::SECTIONS;
 use crate::observe::snapshot::Snapshot;
-use crate::server::Server;
+use crate::server::{Server, liveness};
 
 /// All samples for a user who may run INFO. `may_run` tells which other commands the user may run.
 pub fn all(server: &Server, may_run: &dyn Fn(&[&str]) -> bool) -> Vec<Sample> {
@@ -40,7 +40,8 @@ pub fn all(server: &Server, may_run: &dyn Fn(&[&str]) -> bool) -> Vec<Sample> {
         samples.extend(output_limits(&server.node));
     }
     if may_run(&["CLUSTER", "INFO"])
-        && let Ok(membership::Value::Verbatim(text)) = server.cluster.query(&Query::Info)
+        && let Ok(membership::Value::Verbatim(text)) =
+            server.cluster.query(&Query::Info, liveness::is_stuck_without_lease(server))
     {
         samples.extend(text.lines().filter_map(cluster_field));
     }

@@ -8,7 +8,7 @@ use larder_cluster::routing::Role;
 
 use super::Server;
 use crate::node::stalls::Prober;
-use crate::system::clock::Instant;
+use crate::system::clock::{Instant, now};
 use crate::system::log::warning;
 use crate::system::supervisor::Supervisor;
 use crate::system::threads;
@@ -24,6 +24,14 @@ pub fn stuck_ms(server: &Server) -> Option<i64> {
     let timeout = server.node.config().cluster_node_timeout;
     let lasted = server.node.stalls.of_workers()?.lasted_ms;
     (lasted.unsigned_abs() >= timeout && !server.node.is_stopping()).then_some(lasted)
+}
+
+/// Whether this primary is stuck and has lost its lease. Its routing table may not say so, because the bus waits for every
+/// worker before a pause or a change of its role.
+pub fn is_stuck_without_lease(server: &Server) -> bool {
+    stuck_ms(server).is_some()
+        && !server.replication.is_replica()
+        && !server.cluster.is_before_deadline(now())
 }
 
 /// Whether a restart would help, and would lose nothing: another node leads this shard, or the AOF is complete.

@@ -176,8 +176,11 @@ impl World {
                 || it.is_linked() && last.at - it.last.at < 300;
             has_all && it.save.is_none() && now >= it.rewrites_until && this.disk_fault.is_none()
         });
+        // The server's probes and CLUSTER INFO see such a worker by themselves, even while the bus waits for it.
+        let is_stuck = this.stuck_since.is_some_and(|since| now - since >= this.timers().timeout());
         let pretends = this.running().is_some_and(|it| {
             it.core.has_keepers()
+                && !is_stuck
                 && !this.misses_rosters
                 && it.save.is_none()
                 && it.table.state == ClusterState::Ok

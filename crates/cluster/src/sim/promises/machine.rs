@@ -379,10 +379,10 @@ impl Machine {
             self.files.aof = Some(process.aof());
         }
         if is_due {
-            // An AOF fails only when there is something to write.
+            // An AOF fails only when there is something to write, and a new history alone is not written.
             let is_complete = self.has_aof
                 && now >= process.rewrites_until
-                && (is_idle || self.files.aof == Some(process.aof()));
+                && self.files.aof.is_some_and(|aof| aof.last == process.last);
             let has_aof = is_complete && process.core.has_keepers();
             let wanted =
                 policy::wants_marker(process.core.sync_state(), process.is_linked(), has_aof);
