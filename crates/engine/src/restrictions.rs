@@ -47,6 +47,8 @@ pub enum Restriction {
     Draining,
     /// Blocking pops on the forwarding port wait, because its clients are about to be closed.
     Parting,
+    /// Scripts that may write wait, because this node has replaced a stalled primary and has no replica yet.
+    AwaitingReplica,
     /// Writers have outrun all replicas, and may use only a small share of the workers' time.
     Outrunning,
     /// A write of the primary failed after later ones were applied. The data is no state that the primary ever had, so it is

@@ -2,6 +2,7 @@
 
 use std::io::Read;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use larder_testing::{Cluster, Server, free_port, until};
 
@@ -61,6 +62,34 @@ fn an_endless_script_is_ended_or_discarded_by_a_failover() {
     until("the former primary is in sync", || is_in_sync(&cluster[0]));
     assert_eq!(cluster[0].connect().pipeline(["READONLY", "LRANGE queue 0 -1"])[1], "first");
     assert_eq!(cluster[0].field("aof_diverged_copy"), "none");
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_repeated_endless_script_leaves_the_successor_a_replica() {
+    let cluster = shard("cluster-node-timeout 4000");
+    let script = format!("redis.call('rpush', KEYS[1], 'half') {ENDLESS}");
+    let request = ["EVAL", &script, "1", "queue"];
+    let mut callers = [0, 1, 2].map(|node| cluster[node].connect());
+    callers.iter_mut().for_each(|caller| caller.send(request));
+    let is_followed = |node: usize| {
+        let other = &cluster[3 - node];
+        let port = format!("master_port:{}\r", cluster[node].port);
+        other.ask_any("INFO replication").contains(&port) && is_in_sync(other)
+    };
+    until("the script runs on a successor that has a replica", || {
+        // The replicas redirect the script, so it is the first request that the successor serves.
+        for _ in 0..100 {
+            for caller in &mut callers[1..] {
+                if caller.has_input_within(Duration::from_millis(1)).unwrap() {
+                    drop(caller.read_any());
+                    caller.send(request);
+                }
+            }
+        }
+        drop(cluster[0].try_ask("LLEN queue"));
+        (1..3).any(|node| cluster[node].ask_any("LLEN queue").contains("BUSY") && is_followed(node))
+    });
 }
 
 #[test]

@@ -21,6 +21,7 @@ use larder_cluster::bus::Screen;
 use larder_cluster::membership::{
     Action, Command, Core, Event, Frame, Lane, LinkId, LogLevel, SendQueue,
 };
+use larder_engine::restrictions::Restriction;
 use larder_net::{
     AcceptError, Interest, Listener, PeerAddr, Reactor, ReadOutcome, Stream, TlsConfig, Token,
     Wait, WriteOutcome,
@@ -304,6 +305,7 @@ impl Bus {
                 actions.extend(std::iter::from_fn(|| core.poll()));
                 if !self.is_voter {
                     cluster.fence(core);
+                    hold_scripts(&*server, core);
                 }
             }
             if cluster.holds_writes() != held_writes {
@@ -688,6 +690,12 @@ impl Bus {
             _ => backlogs.insert(id, waiting),
         };
     }
+}
+
+/// The client of an endless script may repeat it on the successor, and no replica could attach beside it.
+fn hold_scripts(server: &dyn ClusterHost, core: &Core) {
+    let holds = core.has_just_succeeded_a_stall() && !server.replication().replicas.has_successor();
+    server.engine().restrictions.set(Restriction::AwaitingReplica, holds);
 }
 
 /// Follows another primary, unless it is followed already.

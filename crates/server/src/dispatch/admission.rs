@@ -26,12 +26,13 @@ use crate::request::Request;
 use crate::server::Server;
 
 /// The restrictions under which requests may have to wait.
-const HOLDING: [Restriction; 5] = [
+const HOLDING: [Restriction; 6] = [
     Restriction::Paused,
     Restriction::Draining,
     Restriction::Parting,
     Restriction::Throttled,
     Restriction::BrieflyComparing,
+    Restriction::AwaitingReplica,
 ];
 
 /// Whether a request comes to the gates for the first time.
@@ -205,6 +206,7 @@ impl Gate {
                             Restriction::Paused,
                             Restriction::Draining,
                             Restriction::BrieflyComparing,
+                            Restriction::AwaitingReplica,
                         ]);
                     return Err(Stop::Wait(if is_routine { Wait::Throttle } else { Wait::Pause }));
                 }

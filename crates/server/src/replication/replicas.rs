@@ -223,6 +223,11 @@ impl Replicas {
         self.all().iter().filter(|replica| replica.may_lead()).map(observe).collect()
     }
 
+    /// Whether any of them may lead.
+    pub fn has_successor(&self) -> bool {
+        self.list.read().iter().any(|replica| replica.may_lead())
+    }
+
     /// The most that the socket of a replica that keeps up has taken.
     pub fn furthest_sent(&self) -> Offset {
         let list = self.list.read();

@@ -37,19 +37,20 @@ impl Server {
         {
             return true;
         }
-        let queued = || session.multi.iter().flat_map(|multi| &multi.queue);
-        let queued_writes = |queued: &Queued| {
-            let words = queued.words();
-            let args = Args::new(&words);
-            self.node
-                .engine
-                .registry
-                .find(args.at(0))
-                .is_some_and(|entry| self.may_write(entry.command, args))
+        let runs = |test: &dyn Fn(Entry, Args<'_>) -> bool| {
+            let mut queued = session.multi.iter().flat_map(|multi| &multi.queue);
+            let passes = |queued: &Queued| {
+                let words = queued.words();
+                let args = Args::new(&words);
+                self.node.engine.registry.find(args.at(0)).is_some_and(|entry| test(entry, args))
+            };
+            test(entry, args) || *is_exec && queued.any(passes)
         };
-        let writes = self.may_write(command, args) || *is_exec && queued().any(queued_writes);
+        let writes = runs(&|entry, args| self.may_write(entry.command, args));
+        let awaits_replica = self.node.engine.restrictions.has(Restriction::AwaitingReplica);
         self.is_paused(writes, now)
             || self.holds_pop(session, command)
+            || (writes && awaits_replica && runs(&|entry, _| entry.runs_scripts))
             || (writes && command.flags.has(Flags::BLOCKING) && self.cluster.is_draining())
             || (writes && self.node.is_throttled())
             || self.cluster.slot_jobs.pauses_reads(now)

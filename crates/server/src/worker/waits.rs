@@ -219,10 +219,11 @@ impl Worker {
             && !node.is_throttled()
             && !is_paced()
             && !self.server.cluster.is_draining()
-            && !node
-                .engine
-                .restrictions
-                .has_any([Restriction::BrieflyComparing, Restriction::Parting])
+            && !node.engine.restrictions.has_any([
+                Restriction::BrieflyComparing,
+                Restriction::Parting,
+                Restriction::AwaitingReplica,
+            ])
         {
             self.queues.short_since = None;
             self.wake_restricted(state);

@@ -47,6 +47,14 @@ impl Core {
         self.detection.responsiveness.announced_stalls
     }
 
+    /// Whether this node has replaced a stalled primary less than a node timeout ago.
+    #[must_use]
+    pub fn has_just_succeeded_a_stall(&self) -> bool {
+        let is_recent = |(stalls, promoted)| stalls > 0 && self.since(promoted) < self.timeout();
+        self.members.me.owns_slots()
+            && self.detection.responsiveness.inherited.is_some_and(is_recent)
+    }
+
     /// Whether this replica could serve nobody after a promotion.
     pub(in crate::membership) fn is_unresponsive(&self) -> bool {
         self.has_keepers()
