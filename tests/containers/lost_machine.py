@@ -1,4 +1,4 @@
-"""Runs the chart on two real kubelets under writing clients: upgrades it from the last release, and loses a machine.
+"""Runs the chart on two real kubelets under writing clients: upgrades it from the last release, loses a machine, and loses pods without volumes.
 
 Usage: lost_machine.py PROGRAM TOOLS, where TOOLS is the folder of helm, etcd and the programs of Kubernetes.
 """
@@ -16,11 +16,13 @@ import redis
 import yaml
 from control_plane import CORE, NAMESPACE, Object
 from lifecycle import PREVIOUS_IMAGE, old_chart
-from real_cluster import PAUSE_IMAGE, RealCluster, is_ready, isolate, write_image
+from real_cluster import PAUSE_IMAGE, RealCluster, cut_off, is_ready, isolate, write_image
 from release import CHART
 from sandbox import Sandbox, ip, until
 
 OUTAGE_MAX = 10
+# New pods must start, and `apply` waits until the old ones cannot hold a lease.
+RESCUE_MAX = 120
 CONNECT_TIMEOUT, READ_TIMEOUT = 2, 5
 # So many clients of a Service leave none of its three pods unused, but for one time in a thousand.
 CLIENTS = 20
@@ -114,14 +116,14 @@ class Cache:
             self.cluster.call("DELETE", f"{CORE}/pods/{pod['metadata']['name']}")
         self.await_whole()
 
-    def passed(self, step: str, may_lose: bool = False) -> None:
+    def passed(self, step: str, may_lose: bool = False, pause_max: int = OUTAGE_MAX) -> None:
         """Prints and checks what the clients have seen since the last step."""
         begun = time.monotonic()
         for service, clients in self.clients.items():
             until(f"{service} serves", lambda all_of=clients: all(one.last_success > begun for one in all_of))
             pause, lost = max(one.longest_pause for one in clients), sum(one.lost for one in clients)
             print(f"  {time.strftime('%X')} {step}, Service {service}: longest pause {pause:.1f} s, {lost} writes lost")
-            assert pause <= OUTAGE_MAX and (may_lose or not lost)
+            assert pause <= pause_max and (may_lose or not lost)
             for client in clients:
                 client.longest_pause = client.lost = 0
 
@@ -161,6 +163,29 @@ def lose_second_machine(cache: Cache, held: str, may_lose: bool = False) -> None
     cache.passed("the machine back")
 
 
+def lose_pods_without_volumes(cache: Cache) -> None:
+    """The primary and a replica vanish with their folders, and cannot hand over."""
+    cluster = cache.cluster
+    for clients in cache.clients.values():
+        for client in clients:
+            client.is_wanted = False
+    cache.clients.clear()
+    cluster.helm("uninstall", "cache", "--wait", "--ignore-not-found")
+    until("the pods have ended", lambda: not cache.pods("node"), seconds=120, pause=1)
+    cluster.schedule_on("first")
+    cluster.helm("install", "cache", CHART, SMALL, "--set=persistence.enabled=false,haproxy.enabled=true", "--wait", "--timeout=10m")
+    cache.await_whole()
+    cache.start_clients("cache")
+    survivor, *lost = sorted(cache.pods("node"), key=cache.is_primary)
+    counted = min(one.count for one in cache.clients["cache"])
+    with cut_off(lost):
+        for pod in lost:
+            cluster.call("DELETE", f"{CORE}/pods/{pod['metadata']['name']}?gracePeriodSeconds=0")
+        cache.await_whole()
+    cache.passed("two of three pods lost without volumes", may_lose=True, pause_max=RESCUE_MAX)
+    assert cache.is_primary(survivor) and all(one.count > counted for one in cache.clients["cache"])
+
+
 def play(cache: Cache) -> None:
     upgrade(cache)
     replica = next(pod for pod in cache.pods("node") if not cache.is_primary(pod))
@@ -171,6 +196,7 @@ def play(cache: Cache) -> None:
     cache.node(heir).execute_command("CLUSTER", "FAILOVER")
     until("the primary is on the second machine", lambda: cache.is_primary(heir))
     lose_second_machine(cache, "the primary, a proxy, a watch and apply", may_lose=True)
+    lose_pods_without_volumes(cache)
 
 
 def write_images(sandbox: Sandbox, folder: Path) -> None:

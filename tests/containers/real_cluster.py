@@ -228,16 +228,23 @@ class RealCluster(ControlPlane):
     def without(self, machine: str) -> Iterator[None]:
         """Stops a machine's kubelet, and drops all packets of its pods."""
         pods = self.call("GET", f"{CORE}/pods?fieldSelector=spec.nodeName={machine}")["items"]
-        addresses = ", ".join(pod["status"]["podIP"] for pod in pods)
         self.kubelets[machine].send_signal(signal.SIGSTOP)
-        rules = f"""table ip lost {{
-            chain away {{ type filter hook prerouting priority -300; ip saddr {{ {addresses} }} drop; }}
-            chain towards {{ type filter hook postrouting priority 0; ip daddr {{ {addresses} }} drop; }}
-        }}"""
-        subprocess.run(["nft", "-f", "-"], input=rules, text=True, check=True)
-        yield
-        subprocess.run(["nft", "delete", "table", "ip", "lost"], check=True)
+        with cut_off(pods):
+            yield
         self.kubelets[machine].send_signal(signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def cut_off(pods: list[Object]) -> Iterator[None]:
+    """Drops all packets of these pods."""
+    addresses = ", ".join(pod["status"]["podIP"] for pod in pods)
+    rules = f"""table ip lost {{
+        chain away {{ type filter hook prerouting priority -300; ip saddr {{ {addresses} }} drop; }}
+        chain towards {{ type filter hook postrouting priority 0; ip daddr {{ {addresses} }} drop; }}
+    }}"""
+    subprocess.run(["nft", "-f", "-"], input=rules, text=True, check=True)
+    yield
+    subprocess.run(["nft", "delete", "table", "ip", "lost"], check=True)
 
 
 def is_ready(item: Object) -> bool:
