@@ -41,6 +41,8 @@ impl Core {
         let heard = |node: &Node| if node.key == me { Some(self.now) } else { node.data_received };
         let last_in_sync = |node: &Node| {
             let primary = node.primary().and_then(|key| self.members.get(key));
+            // A former primary that lives on as a replica has written nothing that this node could miss.
+            let primary = primary.filter(|it| !it.is_replica());
             let primary = primary.or_else(|| self.shard_primary(node))?;
             let listed = self.restart.shard_restart.in_sync.get(&node.id).copied();
             let present = heard(node).filter(|_| self.is_in_sync(node) || node.owns_slots());
