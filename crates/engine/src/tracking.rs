@@ -3,6 +3,8 @@
 //! The keys are sharded by their hash. A shard reserves its part of the limits a little ahead, so that a read seldom writes a
 //! counter that all workers share.
 
+mod by_prefix;
+
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -10,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use larder_store::sharded::{ReadMostly, SHARDS, Sharded};
 use parking_lot::Mutex;
 
+use self::by_prefix::ByPrefix;
 use crate::Engine;
 use crate::pubsub::{Address, Broadcast, Message};
 
@@ -38,23 +41,13 @@ impl Prefixes {
     /// These, which are in order and do not overlap, but for the empty one.
     pub fn new(list: Vec<Vec<u8>>) -> Prefixes {
         let texts: usize = list.iter().map(Vec::capacity).sum();
-        Prefixes { memory: texts + list.capacity() * size_of::<Vec<u8>>(), list }
+        let in_index = texts + list.len() * by_prefix::ENTRY_BYTES;
+        Prefixes { memory: texts + list.capacity() * size_of::<Vec<u8>>() + in_index, list }
     }
 
     /// One by one.
     pub fn all(&self) -> &[Vec<u8>] {
         &self.list
-    }
-
-    /// Which of them a key begins with: the empty one, which stands first, and at most one other, behind which the key
-    /// would stand in their order.
-    fn find(&self, key: &[u8]) -> impl Iterator<Item = usize> {
-        let empty = usize::from(self.list.first().is_some_and(Vec::is_empty));
-        let behind = self.list.partition_point(|prefix| prefix.as_slice() <= key);
-        let last = behind.checked_sub(1).filter(|at| *at >= empty);
-        let last =
-            last.filter(|at| self.list.get(*at).is_some_and(|prefix| key.starts_with(prefix)));
-        (0..empty).chain(last)
     }
 
     /// Bytes that they hold.
@@ -312,8 +305,9 @@ pub struct Tracking {
     byte_limit: Limit,
     /// Those that are told of what they read.
     readers: ReadMostly<Trackers>,
-    /// Those with prefixes, apart: every change looks at each of them.
+    /// Those with prefixes.
     broadcasters: ReadMostly<Trackers>,
+    by_prefix: ReadMostly<ByPrefix<Tracker>>,
     count: AtomicUsize,
     broadcasts: AtomicUsize,
     redirects: AtomicUsize,
@@ -335,8 +329,7 @@ impl Tracking {
 
     /// How much there is to remember.
     pub fn figures(&self) -> Figures {
-        let prefixes = |tracker: &Arc<Tracker>| tracker.prefixes.all().len();
-        let prefixes = self.broadcasters.read().values().map(prefixes).sum();
+        let prefixes = self.by_prefix.read().pairs();
         let sizes = self.keys.each().map(|keys| (keys.readers.len(), keys.items));
         let (keys, items) = sizes.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
         Figures { trackers: self.count.load(Ordering::Relaxed), keys, items, prefixes }
@@ -347,6 +340,8 @@ impl Tracking {
         self.count.fetch_add(1, Ordering::AcqRel);
         if tracker.mode == Mode::Broadcast {
             self.broadcasts.fetch_add(1, Ordering::AcqRel);
+            let mut index = self.by_prefix.write();
+            tracker.prefixes.all().iter().for_each(|prefix| index.add(prefix, &tracker));
         }
         if tracker.redirect.is_some() {
             self.redirects.fetch_add(1, Ordering::AcqRel);
@@ -373,6 +368,8 @@ impl Tracking {
         self.count.fetch_sub(1, Ordering::AcqRel);
         if tracker.mode == Mode::Broadcast {
             self.broadcasts.fetch_sub(1, Ordering::AcqRel);
+            let mut index = self.by_prefix.write();
+            tracker.prefixes.all().iter().for_each(|prefix| index.remove(prefix, tracker));
         }
         if tracker.redirect.is_some() {
             self.redirects.fetch_sub(1, Ordering::AcqRel);
@@ -485,18 +482,25 @@ impl Tracking {
         if !self.broadcasts() {
             return;
         }
-        for tracker in self.broadcasters.read().values().filter(|it| !it.hears_twice(engine)) {
-            // A message for each prefix.
-            let mut found: BTreeMap<usize, Vec<Box<[u8]>>> = BTreeMap::new();
-            let ignores = tracker.id == by && tracker.reader.ignores(by);
-            for key in changed.iter().filter(|key| !ignores || expired.contains(*key)) {
-                for prefix in tracker.prefixes.find(key) {
-                    found.entry(prefix).or_default().push(key.clone());
-                }
+        let index = self.by_prefix.read();
+        let mut found = BTreeMap::new();
+        for key in changed {
+            for (prefix, trackers) in index.find(key) {
+                found.entry(prefix).or_insert_with(|| (trackers, Vec::new())).1.push(key.clone());
             }
-            for keys in found.into_values() {
-                let mut news = Broadcast::new(Message::Invalidate(Some(keys)));
-                tracker.reader.tell(engine, 0, &mut news);
+        }
+        // The listeners of a prefix share one message.
+        for (trackers, keys) in found.into_values() {
+            let mut news = Broadcast::new(Message::Invalidate(Some(keys.clone())));
+            for tracker in trackers.iter().filter(|it| !it.hears_twice(engine)) {
+                if tracker.id != by || !tracker.reader.ignores(by) {
+                    tracker.reader.tell(engine, 0, &mut news);
+                    continue;
+                }
+                let own: Vec<_> = keys.iter().filter(|it| expired.contains(*it)).cloned().collect();
+                if !own.is_empty() {
+                    tracker.invalidate(engine, Some(own));
+                }
             }
         }
     }
@@ -565,19 +569,6 @@ mod tests {
             None,
             Way { to: Address { worker: 0, token: id }, is_relayed: false, but_by: None },
         )
-    }
-
-    #[test]
-    fn a_key_has_at_most_one_prefix_and_the_empty_one() {
-        let list = ["a", "b:", "ba", "bb", "c"].map(|text| text.as_bytes().to_vec());
-        let prefixes = Prefixes::new(list.to_vec());
-        let found = ["a", "azz", "b", "b:1", "b:", "b;", "bab", "bz", "cc", "d", ""]
-            .map(|key| prefixes.find(key.as_bytes()).next());
-        let [a, b, ba, c] = [0, 1, 2, 4].map(Some);
-        assert_eq!(found, [a, a, None, b, b, None, ba, None, c, None, None]);
-        let prefixes = Prefixes::new(vec![Vec::new(), b"a".to_vec()]);
-        let found = ["", "b", "ab"].map(|key| prefixes.find(key.as_bytes()).collect::<Vec<_>>());
-        assert_eq!(found, [vec![0], vec![0], vec![0, 1]]);
     }
 
     #[test]
