@@ -243,7 +243,12 @@ fn keeps_libraries_as_redis_does() {
     );
     functions.delete(b"one").expect("known");
     assert!(!functions.contains(&library) && functions.find(b"f").is_none());
+    let counted = (interpreter.function_bytes(), interpreter.spare_bytes());
+    interpreter.keep_libraries(|_| true);
+    let recounted = (interpreter.function_bytes(), interpreter.spare_bytes());
+    assert!(counted.0 > 0 && counted == recounted, "{counted:?} {recounted:?}");
     interpreter.keep_libraries(|library| functions.contains(library));
+    assert_eq!(interpreter.function_bytes(), 0);
 }
 
 #[test]

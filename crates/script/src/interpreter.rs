@@ -38,6 +38,28 @@ pub struct Interpreter {
     base_bytes: usize,
     scripts: HashMap<ScriptDigest, Arc<Function>>,
     libraries: HashMap<Vec<u8>, LoadedLibrary>,
+    /// The sum over `libraries`. A call changes only its own part, so that its cost does not grow with their number.
+    library_bytes: Footprint,
+}
+
+/// What a virtual machine keeps between two runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Footprint {
+    live: usize,
+    spare: usize,
+}
+
+impl Footprint {
+    fn of(vm: &Vm) -> Footprint {
+        let spare = vm.heap.spare_bytes() + vm.thread.bytes() + vm.session.reply.capacity();
+        Footprint { live: vm.heap.live(), spare }
+    }
+
+    /// Replaces one part of this sum.
+    fn change(&mut self, old: Footprint, new: Footprint) {
+        self.live = self.live + new.live - old.live;
+        self.spare = self.spare + new.spare - old.spare;
+    }
 }
 
 /// A library of functions that is ready to be called.
@@ -71,6 +93,7 @@ impl Interpreter {
             vm,
             scripts: HashMap::new(),
             libraries: HashMap::new(),
+            library_bytes: Footprint::default(),
         }
     }
 
@@ -147,6 +170,7 @@ impl Interpreter {
             let name = library.name().to_vec();
             self.libraries
                 .insert(name, LoadedLibrary { library, vm, functions, largest_budget: 0 });
+            self.count_libraries();
         }
         let found = self.libraries.get_mut(library.name()).and_then(|loaded| {
             let known = loaded.functions.iter().find(|known| known.name == function)?;
@@ -155,6 +179,7 @@ impl Interpreter {
         let Some((callback, vm, largest_budget)) = found else {
             return Err(ScriptError::new(Cause::Load, "ERR Function not found"));
         };
+        let before = Footprint::of(vm);
         vm.begin(budget);
         // An earlier call may have kept data that only its larger budget had room for. That must not end this call.
         vm.heap.raise_budget(vm.heap.charged().saturating_mul(2).min(*largest_budget));
@@ -172,8 +197,12 @@ impl Interpreter {
         if done.as_ref().is_err_and(|error| is_abort(error.cause())) {
             // Its coroutines are torn, and its variables may be what fills the memory.
             self.libraries.remove(library.name());
-        } else if vm.heap.has_much_garbage() {
-            vm.collect(0);
+            self.library_bytes.change(before, Footprint::default());
+        } else {
+            if vm.heap.has_much_garbage() {
+                vm.collect(0);
+            }
+            self.library_bytes.change(before, Footprint::of(vm));
         }
         if done.is_err() {
             reply.truncate(start);
@@ -184,6 +213,14 @@ impl Interpreter {
     /// Lets go of libraries that `is_known` does not confirm, after FUNCTION DELETE and its like.
     pub fn keep_libraries(&mut self, is_known: impl Fn(&Arc<Library>) -> bool) {
         self.libraries.retain(|_, loaded| is_known(&loaded.library));
+        self.count_libraries();
+    }
+
+    fn count_libraries(&mut self) {
+        self.library_bytes = Footprint::default();
+        for loaded in self.libraries.values() {
+            self.library_bytes.change(Footprint::default(), Footprint::of(&loaded.vm));
+        }
     }
 
     /// Bytes that it keeps for scripts between two runs.
@@ -195,14 +232,13 @@ impl Interpreter {
     /// Bytes that it keeps for libraries of functions, as their last collections found.
     #[must_use]
     pub fn function_bytes(&self) -> usize {
-        self.libraries.values().map(|loaded| loaded.vm.heap.live()).sum()
+        self.library_bytes.live
     }
 
     /// Bytes that it keeps only to make the next run faster.
     #[must_use]
     pub fn spare_bytes(&self) -> usize {
-        let all = self.libraries.values().map(|loaded| &loaded.vm).chain([&self.vm]);
-        all.map(|vm| vm.heap.spare_bytes() + vm.thread.bytes() + vm.session.reply.capacity()).sum()
+        self.library_bytes.spare + Footprint::of(&self.vm).spare
     }
 
     /// Frees the part of them that only large runs need.
@@ -211,6 +247,7 @@ impl Interpreter {
             vm.heap.shrink();
             vm.session.reply = Vec::new();
         }
+        self.count_libraries();
     }
 }
 
