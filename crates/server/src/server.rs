@@ -59,6 +59,7 @@ use crate::replication::Replication;
 use crate::search::Indexes;
 use crate::system::clock::now;
 use crate::telemetry::commandlog::CommandLog;
+use crate::telemetry::mean_ttls::MeanTtls;
 use crate::telemetry::reports::Reports;
 use crate::tier::Tier;
 
@@ -113,6 +114,8 @@ pub struct Server {
     pub reports: Reports,
     /// The last hour of the status page's charts. It stays empty without an HTTP port.
     pub history: Mutex<larder_http::history::History>,
+    /// For `avg_ttl` in INFO.
+    pub mean_ttls: MeanTtls,
     /// Errors answered, by code word.
     pub errors: Mutex<std::collections::BTreeMap<String, u64>>,
     /// The pause that CLIENT PAUSE began, if there is one.
@@ -168,6 +171,7 @@ impl Server {
             reports: Reports::default(),
             history: Mutex::default(),
             errors: Mutex::default(),
+            mean_ttls: MeanTtls::default(),
             pause: Mutex::new(None),
             shutdown: Shutdown::default(),
             output_max: AtomicUsize::new(usize::MAX),

@@ -151,11 +151,14 @@ pub struct Database {
 }
 
 fn databases(snapshot: &Snapshot<'_>) -> Vec<Database> {
+    let recent = |db, expires| {
+        snapshot.server.mean_ttls.get(db, expires, snapshot.now, || mean_ttl_ms(snapshot, db))
+    };
     let database = |(db, keys, expires): &(DbIndex, usize, usize)| Database {
         number: db.0.into(),
         keys: *keys,
         expires: *expires,
-        mean_ttl_ms: if *expires > 0 { mean_ttl_ms(snapshot, *db) } else { 0 },
+        mean_ttl_ms: if *expires > 0 { recent(*db, *expires) } else { 0 },
         expiring_hashes: snapshot.server.node.engine.keyspace.expiring_hashes(*db),
     };
     snapshot.databases.iter().map(database).collect()

@@ -8,6 +8,7 @@ pub mod histogram;
 pub mod hot_keys;
 pub mod key_events;
 pub mod latency;
+pub mod mean_ttls;
 pub mod monitor;
 pub mod recent_rates;
 pub mod reports;
