@@ -1,6 +1,7 @@
 //! What `larder proxy` gains and costs, beside HAProxy and twemproxy. valkey-benchmark sends GETs and SETs. The servers have the
 //! first core, and the proxy shares the second with the generator. Each figure is the median of alternating turns.
 
+use std::fmt::Display;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -20,6 +21,9 @@ pub struct Args {
     /// The turns of each side in a row of the table.
     #[arg(long, default_value_t = 3)]
     turns: usize,
+    /// Only the rows with lost packets. It changes the firewall, so the command runs itself with it in a network namespace.
+    #[arg(long, hide = true)]
+    lossy: bool,
 }
 
 /// A way from the generator to a server.
@@ -35,6 +39,7 @@ struct Route<'s> {
 struct Figures {
     server: f64,
     together: f64,
+    mean: f64,
     p50: f64,
     p99: f64,
 }
@@ -50,6 +55,9 @@ pub fn run(args: &Args) -> Result<()> {
     let (subject, peer) = (args.subject.measured()?, foreign::peer(Peer::Valkey91)?);
     let generator = Path::new(&peer).with_file_name("valkey-benchmark").display().to_string();
     let bench = Bench { generator, folder: Folder::new("proxy"), turns: args.turns };
+    if args.lossy {
+        return bench.with_lost_packets(&subject);
+    }
     run_quietly(Command::new(&subject).arg("tls-init").arg(bench.folder.path("tls")))?;
     let [larder_tls, valkey_tls] = [free_port(), free_port()];
     let with_tls = |program, port: u16| {
@@ -75,9 +83,6 @@ pub fn run(args: &Args) -> Result<()> {
     let floor = bench.haproxy(larder, servers::open_forwarding_port(larder)?)?;
 
     println!("| Row | Proxy | Other | Ratio | Bar |\n|---|--:|--:|--:|--:|");
-    let row = |title: &str, [one, other]: [f64; 2], bar: f64| {
-        println!("| {title} | {one:.1} us | {other:.1} us | {:.2} | {bar} |", one / other);
-    };
     let both = bench.compare([&own, &direct], BUSY, 200_000)?;
     row("The server, over Valkey without a proxy", both.map(|it| it.server), 0.2);
     let both = bench.compare([&own_tls, &direct_tls], BUSY, 200_000)?;
@@ -104,7 +109,15 @@ pub fn run(args: &Args) -> Result<()> {
     }
     let [one, other] = [&own, &floor].map(|route| bench.p99_beside_large_values(route));
     row("p99 beside values of 32 MiB", [one?, other?], 1.2);
+    let mut lossy = Command::new("unshare");
+    lossy.args(["--map-root-user", "--net"]).arg(std::env::current_exe()?);
+    lossy.args(["proxy", "--lossy", "--subject", &subject, "--turns", &args.turns.to_string()]);
+    ensure!(lossy.status()?.success(), "the rows with lost packets need unshare, ip and nft");
     Ok(())
+}
+
+fn row(title: &str, [one, other]: [f64; 2], bar: impl Display) {
+    println!("| {title} | {one:.1} us | {other:.1} us | {:.2} | {bar} |", one / other);
 }
 
 impl<'s> Route<'s> {
@@ -123,6 +136,29 @@ impl<'s> Route<'s> {
 impl Bench {
     fn file(&self, name: &str) -> String {
         self.folder.path(name).display().to_string()
+    }
+
+    /// One packet in a hundred is lost between each proxy and the server. On a trunk, it delays all clients.
+    fn with_lost_packets(&self, subject: &str) -> Result<()> {
+        run_quietly(Command::new("ip").args(["link", "set", "lo", "up"]))?;
+        let cluster = servers::setup(subject).option("workers", 1).cluster(1, 0).try_start()?;
+        let larder = &cluster.nodes[0];
+        pin(larder, 0)?;
+        let forwarding = servers::open_forwarding_port(larder)?;
+        let own = Route::through(larder, servers::start_proxy(subject, &larder.address(), &[])?)?;
+        let floor = self.haproxy(larder, forwarding)?;
+        let drops = ["sport", "dport"].map(|end| {
+            format!("tcp {end} {{ {}, {forwarding} }} numgen random mod 100 0 drop;", larder.port)
+        });
+        let chain = format!("type filter hook input priority 0; {}", drops.join(" "));
+        run_quietly(
+            Command::new("nft").arg(format!("table loss {{ chain input {{ {chain} }}; }}")),
+        )?;
+        let both = self.compare([&own, &floor], BUSY, 10_000)?;
+        row("1 % of the packets lost: p50, over Larder behind HAProxy", both.map(|it| it.p50), "");
+        row("1 % of the packets lost: p99", both.map(|it| it.p99), "");
+        row("1 % of the packets lost: mean", both.map(|it| it.mean), "");
+        Ok(())
     }
 
     fn haproxy<'s>(&self, server: &'s Server, target: u16) -> Result<Route<'s>> {
@@ -168,7 +204,13 @@ impl Bench {
         let micros = |at: usize| -> Result<f64> {
             Ok(1000.0 * cells.get(at).context("a column")?.trim_matches('"').parse::<f64>()?)
         };
-        Ok(Figures { server, together: server + proxy, p50: micros(4)?, p99: micros(6)? })
+        Ok(Figures {
+            server,
+            together: server + proxy,
+            mean: micros(2)?,
+            p50: micros(4)?,
+            p99: micros(6)?,
+        })
     }
 
     fn compare(
@@ -186,6 +228,7 @@ impl Bench {
         Ok(turns.map(|own| Figures {
             server: median(&own, |it| it.server),
             together: median(&own, |it| it.together),
+            mean: median(&own, |it| it.mean),
             p50: median(&own, |it| it.p50),
             p99: median(&own, |it| it.p99),
         }))
