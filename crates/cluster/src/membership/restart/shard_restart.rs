@@ -113,9 +113,10 @@ impl Core {
             && (is_complete || self.since(failed) >= self.timers().revival())
     }
 
-    /// A primary opens its client port before it loads, and its bus afterwards.
+    /// A primary opens its client port before it loads, and its bus afterwards. It has no address once another node answers there.
     fn seems_to_load(&self, primary: &Node) -> bool {
-        !self.is_in_contact(primary)
+        primary.has_address()
+            && !self.is_in_contact(primary)
             && self.data.primary_reached.is_some_and(|at| self.since(at) < LOAD_SIGN_MS_MIN)
     }
 
