@@ -29,6 +29,8 @@ pub(super) struct Availability {
     /// Since when a majority has answered that.
     majority_since: Option<Millis>,
     in_minority: bool,
+    /// Since when this primary has had no lease from its keepers.
+    without_lease: Option<Millis>,
     /// This primary has told the keepers that they need not wait for its lease.
     pub has_released_lease: bool,
     /// When this node last served as a primary.
@@ -56,6 +58,7 @@ impl Availability {
             rejoining: Some((now, DownReason::Starting)),
             majority_since: None,
             in_minority: false,
+            without_lease: None,
             has_released_lease: false,
             served_at: None,
             grants: Grants::default(),
@@ -248,6 +251,18 @@ impl Core {
         }
     }
 
+    /// Whether this primary has long been without a lease. Its keepers may answer and still deny it, as in an election that
+    /// cannot end. Silent ones put it into a minority sooner.
+    fn is_denied_lease(&mut self) -> bool {
+        let lacks = self.has_keepers()
+            && self.members.me.owns_slots()
+            && !self.is_cut_off()
+            && self.lease_end() <= self.now;
+        let since = self.detection.availability.without_lease.unwrap_or(self.now);
+        self.detection.availability.without_lease = lacks.then_some(since);
+        lacks && self.since(since) >= self.timeout() * 3 / 4
+    }
+
     /// Recomputes whether this node serves.
     pub(in crate::membership) fn update_state(&mut self) {
         let reachable =
@@ -265,6 +280,7 @@ impl Core {
         }
         self.review_recovery();
         self.review_release();
+        let is_denied = self.is_denied_lease();
         let others = self.members.overview();
         let assigned = others.slots + self.members.me.slots.len();
         let uncovered = assigned < Slot::COUNT || others.failed_owners > 0;
@@ -287,6 +303,9 @@ impl Core {
             // The writes that it accepted now would be lost.
             None if self.has_proposed_successor() && !self.is_paused_for_failover() => {
                 ClusterState::Down(DownReason::StoodStill)
+            }
+            None if is_denied && !self.is_paused_for_failover() => {
+                ClusterState::Down(DownReason::Minority)
             }
             None if uncovered && self.settings.require_full_coverage || !majority => {
                 ClusterState::Down(DownReason::SlotsUncovered)

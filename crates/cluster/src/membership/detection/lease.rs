@@ -34,7 +34,11 @@ impl Core {
             .manual()
             .paused_until()
             .filter(|_| self.detection.availability.has_released_lease);
-        let latest = standstill.min(pause.unwrap_or(Millis::MAX));
+        standstill.min(pause.unwrap_or(Millis::MAX)).min(self.lease_end())
+    }
+
+    /// Until when the answers of a majority let this primary serve.
+    pub(super) fn lease_end(&self) -> Millis {
         let voters = self.members.all().filter(|node| node.is_voter() && node.is_ok());
         let is_short = self.is_on_short_lease();
         let lease = |voter: &Node| {
@@ -46,10 +50,10 @@ impl Core {
         let mut leases: Vec<Millis> = voters.map(lease).collect();
         let last = self.lease_quorum() - 1;
         if last >= leases.len() {
-            return latest;
+            return Millis::MAX;
         }
         let (_, majority, _) = leases.select_nth_unstable_by(last, |one, other| other.cmp(one));
-        latest.min(*majority)
+        *majority
     }
 
     /// A keeper that was forgotten still counts until the roster drops it.
