@@ -23,6 +23,8 @@ pub struct Member {
     /// Since when it has been without a fault.
     pub healthy_since: Option<i64>,
     pub in_sync_since: Option<i64>,
+    /// When its process last ran.
+    pub ran_at: i64,
     /// It was in sync at its shard's last write, and has kept its files.
     pub may_lead: bool,
     /// It has started from an older folder in this round.

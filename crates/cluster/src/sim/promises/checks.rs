@@ -192,6 +192,7 @@ impl World {
         member.healthy_since = is_healthy.then(|| member.healthy_since.unwrap_or(now));
         member.in_sync_since =
             (is_in_sync && is_healthy).then(|| member.in_sync_since.unwrap_or(now));
+        member.ran_at = if this.process.is_some() { now } else { member.ran_at };
         member.disk_fault_at = this.disk_fault.map(|_| now).or(member.disk_fault_at);
         member.honest_at = if pretends { member.honest_at } else { now };
         // A firewall that rejects connections ends the lease early, and the next ping may be unanswered only a quarter of a timeout later.
@@ -230,7 +231,18 @@ impl World {
                     Persistence::None => true,
                 },
             };
+            // A restarted primary waits for a stuck replica with more data, which its supervisor restarts after a minute.
+            let is_awaited = |other: usize| {
+                let this = &self.machines[other];
+                let depth = self.process(**machine).last.depth;
+                this.shard == Some(shard)
+                    && this.stuck_since.is_some()
+                    && this.running().is_some_and(|it| it.last.depth > depth)
+            };
+            let awaits_replica = self.process(**machine).table.role == Role::Primary
+                && self.members().any(is_awaited);
             has_data
+                && !awaits_replica
                 && self.machines[**machine].shard == Some(shard)
                 && member.disk_fault_at.is_none_or(|at| self.now - at > probation)
         };

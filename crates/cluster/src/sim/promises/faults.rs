@@ -263,5 +263,26 @@ impl World {
         self.stop(machine, true);
         (self.audit.members[machine].may_lead, self.audit.has_lost_folder) = (false, true);
         (self.machines[machine].files, self.machines[machine].synced) = (files.clone(), files);
+        for replica in 0..self.machines.len() {
+            self.audit.members[replica].may_lead &= self.has_witnesses(replica, machine);
+        }
+    }
+
+    /// Whether a majority of the keepers can still vouch for a replica. The machine `lost` has forgotten that it was in sync, and
+    /// one that has been down for all that time never knew. Nobody vouches for one that has long lacked a write.
+    fn has_witnesses(&self, replica: usize, lost: usize) -> bool {
+        let this = &self.machines[replica];
+        let Some((process, shard)) = this.running().zip(this.shard) else { return true };
+        let last = self.audit.shards[shard].last;
+        if process.last != last && self.now - last.at > this.timers().out_of_sync() {
+            return false;
+        }
+        let roster = process.core.roster_status();
+        let Some((roster, since)) = roster.zip(self.audit.members[replica].in_sync_since) else {
+            return true;
+        };
+        let is_absent = |it: &usize| *it != lost && self.audit.members[*it].ran_at < since;
+        let absent = self.members().filter(is_absent).count();
+        absent == 0 || 2 * (absent + 1) < roster.keepers.len()
     }
 }

@@ -121,6 +121,21 @@ fn a_cluster_without_an_aof_needs_no_operator_under_random_faults() {
 }
 
 #[test]
+fn an_empty_cache_does_not_wait_for_a_primary_whose_address_another_node_has() {
+    run_without_aof(34, false).unwrap();
+}
+
+#[test]
+fn a_former_primary_vouches_for_a_replica_that_it_has_not_heard_since() {
+    run_with_unresponsive_nodes(790, false).unwrap();
+}
+
+#[test]
+fn a_primary_whose_keepers_deny_its_lease_says_that_it_is_down() {
+    run_with_unresponsive_nodes(2827, false).unwrap();
+}
+
+#[test]
 fn a_slow_load_costs_no_majority_and_no_data() {
     for_each_seed(1, fail_over_beside_a_loading_replica);
     for_each_seed(2, fail_beside_a_stale_replica);
