@@ -1,5 +1,7 @@
 //! What a second shard will break, and which databases to leave unsharded so that it breaks nothing. It must never change a node.
 
+use std::collections::BTreeSet;
+
 use larder_base::DatabaseSet;
 
 use super::database_usage::{Database, Request, list_databases};
@@ -17,6 +19,15 @@ pub(crate) const CROSS_SLOT_WARNING: &str = "With more than one shard, transacti
 /// How long the nodes remember a request.
 const RECORD_SECONDS: u64 = 86_400;
 
+/// The databases with requests that a second shard would refuse.
+#[derive(Default)]
+struct Broken {
+    /// No option allows some of their requests.
+    for_good: DatabaseSet,
+    /// Each with an option that allows some.
+    for_lack_of: BTreeSet<(u8, String)>,
+}
+
 /// Refuses a first split that would break requests of the last day. Returns the warnings otherwise.
 pub(super) fn check(
     session: &mut Session,
@@ -30,7 +41,7 @@ pub(super) fn check(
         return Ok(Vec::new());
     }
     let mut databases = list_databases(session)?;
-    let (mut lines, mut broken) = (Vec::new(), DatabaseSet::EMPTY);
+    let (mut lines, mut broken) = (Vec::new(), Broken::default());
     for database in &mut databases {
         database.is_unsharded = draft.layout.unsharded().contains(database.number);
         lines.push(database.to_string());
@@ -42,7 +53,11 @@ pub(super) fn check(
             );
             let is_allowed =
                 option.as_ref().is_some_and(|it| is_in_force(session, draft, it, changes));
-            broken.set(db, broken.contains(db) || !is_allowed);
+            match option {
+                None => broken.for_good.set(db, true),
+                Some(_) if is_allowed => {}
+                Some(option) => drop(broken.for_lack_of.insert((db, option.clone()))),
+            }
             lines.push(match option {
                 None => format!("This will get CROSSSLOT: {seen}"),
                 Some(option) if is_allowed => {
@@ -55,12 +70,14 @@ pub(super) fn check(
         }
     }
     lines.push(observation(session));
-    if !broken.is_empty() && !session.options.allows_cross_slot {
+    if !(broken.for_good.is_empty() && broken.for_lack_of.is_empty())
+        && !session.options.allows_cross_slot
+    {
         let problem = format!(
             "A second shard would answer CROSSSLOT to requests that the nodes have seen.\n  - {}",
             lines.join("\n  - ")
         );
-        return Err(Failure::new(problem).advise(proposal(session, &databases, broken)));
+        return Err(Failure::new(problem).advise(proposal(session, &databases, &broken)));
     }
     let unsharded = draft.layout.unsharded();
     lines.extend((!unsharded.is_empty()).then(|| gain(&databases, unsharded)));
@@ -111,7 +128,26 @@ fn gain(databases: &[Database], unsharded: DatabaseSet) -> String {
 }
 
 /// The way to a growth that breaks nothing. Only the operator knows the programs, so nothing of it happens by itself.
-fn proposal(session: &Session, databases: &[Database], broken: DatabaseSet) -> String {
+fn proposal(session: &Session, databases: &[Database], broken: &Broken) -> String {
+    let curable = broken.for_lack_of.iter().filter(|(db, _)| !broken.for_good.contains(*db));
+    let mut lines = Vec::from_iter(curable.map(|(db, option)| {
+        format!(
+            "Database {db} can be spread if its requests need not be atomic, like Django's set_many. Then run `larder cluster config \
+             set {} {option} yes`. Otherwise leave it unsharded.",
+            session.seed()
+        )
+    }));
+    if !broken.for_good.is_empty() {
+        lines.splice(..0, unsharding(session, databases, broken.for_good));
+    }
+    lines.push(
+        "To go on as it is, add --allow-crossslot, or set allowCrossslot in the file or the chart."
+            .to_owned(),
+    );
+    lines.join("\n")
+}
+
+fn unsharding(session: &Session, databases: &[Database], broken: DatabaseSet) -> Vec<String> {
     let unsharded = databases.iter().filter(|it| it.is_unsharded).map(|it| it.number);
     let list: DatabaseSet = unsharded.chain(broken.iter()).collect();
     let mut lines = vec![
@@ -132,11 +168,7 @@ fn proposal(session: &Session, databases: &[Database], broken: DatabaseSet) -> S
     lines.extend(
         largest.filter(holds_most).map(|shared| separation(session, databases, shared.number)),
     );
-    lines.push(
-        "To go on as it is, add --allow-crossslot, or set allowCrossslot in the file or the chart."
-            .to_owned(),
-    );
-    lines.join("\n")
+    lines
 }
 
 /// Which side can leave a database that the cache may share with a program that needs one shard.
@@ -162,8 +194,8 @@ fn separation(session: &Session, databases: &[Database], db: u8) -> String {
     let url = format!("by ending its URL in /{free}");
     match bound.as_slice() {
         [] => format!(
-            "If the cache shares database {db} with such a program, move the cache to database {free} first, {url}. It refills by \
-             itself. Only search indexes and memcached clients cannot move, because they need database 0."
+            "If the cache shares database {db} with such a program, move the cache to database {free} first, {url}. Cached values \
+             are loaded again, but sessions and other keys that exist only there are left behind. Only search indexes and memcached clients cannot move, because they need database 0."
         ),
         bound => format!(
             "If the cache shares database 0 with such a program, the cache's {} cannot move, because they need database 0. To \
