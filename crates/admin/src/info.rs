@@ -232,6 +232,7 @@ impl Info {
             unsharded: self.unsharded(),
             closed: DatabaseSet::parse(self.text("closed_databases")).unwrap_or_default(),
             unsharded_bytes: self.number("unsharded_data").unwrap_or(0),
+            unevictable_bytes: self.can_evict().then(|| self.kept().bytes),
         });
         node.traffic = self.traffic();
         node.is_resizing = self.text("cluster_resizing") == "1";
@@ -334,6 +335,14 @@ impl Info {
             used: self.counted_memory(),
             cold: self.cold_bytes(),
         }
+    }
+
+    /// The server's own count of its data in both tiers, which a sample of its keys should explain.
+    #[must_use]
+    pub fn dataset_bytes(&self) -> Option<u64> {
+        // Larder's figure includes the tables of an empty server, which would look like missed keys in a small cache.
+        let empty = self.number("used_memory_startup").unwrap_or(0);
+        Some(self.number("used_memory_dataset")?.saturating_sub(empty) + self.cold_bytes())
     }
 
     /// The memory that counts against `maxmemory`.

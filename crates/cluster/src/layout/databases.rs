@@ -13,6 +13,8 @@ pub struct Databases {
     pub closed: DatabaseSet,
     /// The size of its keys in unsharded databases.
     pub unsharded_bytes: u64,
+    /// The size of all its keys that cannot be evicted; `None` if it can evict none.
+    pub unevictable_bytes: Option<u64>,
 }
 
 impl Layout {

@@ -26,12 +26,15 @@ pub(super) const KINDS: &[Kind] = &[
     Kind {
         name: "unsharded_data_large",
         verdict: Verdict::AtRisk,
-        meaning: "The unsharded databases take 70 % of their shard's room, or much of a shard that is full. More shards cannot relieve them.",
+        meaning: "Keys of the unsharded databases that cannot be evicted take 70 % of their shard's room, or much of a shard that is full. More shards cannot relieve them.",
         cure: "Give that shard larger machines, or move the cache's entries to a sharded database. `larder cluster rebalance` moves \
                sharded keys away from it.",
         find: Find::Once(|layout| {
             let home = layout.home()?;
-            let (bytes, room) = (home.databases?.unsharded_bytes, home.memory.room()?);
+            let (databases, room) = (home.databases?, home.memory.room()?);
+            // A cache that is full and evicts is in its normal state.
+            let bytes =
+                databases.unsharded_bytes.min(databases.unevictable_bytes.unwrap_or(u64::MAX));
             // Buffers and tables take part of the room, so a shard can be full at a lower percentage.
             let percent = if home.is_full { FULL_PERCENT / 2 } else { FULL_PERCENT };
             (bytes >= room / 100 * percent).then(|| {
