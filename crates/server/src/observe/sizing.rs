@@ -62,6 +62,10 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
         }
         let fixed = TABLES + server.node.workers.len() * WORKER_BYTES;
         let overhead = server.memory_marks.at_start.load(Relaxed) + totals.clients.bytes + fixed;
+        if server.tier.get().is_none() {
+            let counted = (server.node.memory.estimate)().saturating_sub(server.node.uncounted());
+            estimator.note_data(counted.saturating_sub(overhead));
+        }
         let conditions = Conditions {
             settings: &server.node.engine.settings,
             room: SIZES.map(|percent| {

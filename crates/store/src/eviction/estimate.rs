@@ -43,6 +43,8 @@ pub struct Estimator {
     window: Window<{ SIZES.len() }>,
     /// Changes places with the sampler's queue.
     batch: Vec<Sampled>,
+    /// The size of the real cache's data, if it is known.
+    data_bytes: Option<usize>,
 }
 
 impl Default for Estimator {
@@ -53,6 +55,7 @@ impl Default for Estimator {
             tally: Tally::default(),
             window: Window::default(),
             batch: Vec::new(),
+            data_bytes: None,
         }
     }
 }
@@ -176,7 +179,14 @@ impl Estimator {
         for (at, (cache, misses)) in self.caches.iter_mut().zip(&mut turn.misses).enumerate() {
             match access {
                 Access::Hit(held) => {
-                    let is_hit = cache.read(hash, now, settings) || (is_older && at >= REAL);
+                    // A smaller cache that is still filling would have held its share of the older keys.
+                    let would_hold = |data: usize| {
+                        let share = cache.capacity as f64 * weight / data.max(1) as f64;
+                        !cache.is_full() && ((hash % 1021) as f64) < share * 1021.0
+                    };
+                    let was_held =
+                        is_older && (at >= REAL || self.data_bytes.is_some_and(would_hold));
+                    let is_hit = cache.read(hash, now, settings) || was_held;
                     *misses += if is_hit { 0.0 } else { weight };
                     // The application would have loaded and stored what it missed.
                     cache.write(hash, held, now, settings);
@@ -207,6 +217,11 @@ impl Estimator {
     /// Forgets the reads so far, but not the keys.
     pub fn reset(&mut self) {
         self.tally = Tally::default();
+    }
+
+    /// The real cache holds so many bytes of data, which it may have got without any access, as a replica does.
+    pub fn note_data(&mut self, bytes: usize) {
+        self.data_bytes = Some(bytes);
     }
 
     /// The cache has got other slots, so the recent rates no longer describe it.
