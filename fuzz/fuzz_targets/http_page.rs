@@ -1,9 +1,10 @@
-//! Any text as the query of the status page's key browser, and as a node's lines of chart samples.
+//! Any text as the query of the status page's key browser, and as a node's lines of chart samples and events.
 
 #![no_main]
 
 use larder_http::history::{History, Sample};
 use larder_http::query;
+use larder_http::timeline::{Sight, Timeline};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
@@ -13,6 +14,9 @@ fuzz_target!(|bytes: &[u8]| {
     if let Some(sample) = Sample::parse(&text) {
         assert_eq!(Sample::parse(&sample.to_string()), Some(sample));
     }
+    let mut timeline = Timeline::default();
+    timeline.restore(&text, 1);
+    assert!(!timeline.text(Sight { users: true, clients: true }).is_empty());
     let mut history = History::default();
     history.restore(&text);
     assert!(history.text().lines().all(|line| Sample::parse(line).is_some()));

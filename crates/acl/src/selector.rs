@@ -267,6 +267,12 @@ impl Selector {
             .any(|(of, allowed)| *of == id && allowed.eq_ignore_ascii_case(argument))
     }
 
+    /// Whether a rule names the command with this first argument, which is in lower case. A wider rule does not count.
+    pub fn names_argument(&self, id: CommandId, argument: &[u8]) -> bool {
+        let names = |target: &Target| matches!(target, Target::Argument(of, it) if *of == id && it == argument);
+        self.rules.iter().any(|rule| names(&rule.target))
+    }
+
     /// Whether a key may be used so. As in Redis, one pattern must allow all of it.
     pub(crate) fn allows_key(&self, key: &[u8], reads: bool, writes: bool) -> bool {
         let allows = |name: &[u8]| {

@@ -139,7 +139,9 @@ impl Info {
 
 /// The size of a node's keys in both tiers.
 pub fn data_bytes(info: &Info, limit: u64) -> u64 {
-    let other = own_bytes(info, limit) + info.number("mem_replication_backlog").unwrap_or(0);
+    // What the backlog has grown beyond its configured size does not count against the limit.
+    let backlog = info.number("mem_replication_backlog").min(info.number("repl_backlog_size"));
+    let other = own_bytes(info, limit) + backlog.unwrap_or(0);
     let in_memory = if info.keys() == 0 { 0 } else { info.counted_memory().saturating_sub(other) };
     in_memory + info.cold_bytes()
 }

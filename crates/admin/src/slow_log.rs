@@ -19,12 +19,22 @@ pub struct Entry<'r> {
     pub client: &'r [u8],
     /// The name of its client.
     pub client_name: &'r [u8],
+    /// With GROUPED: the number of equal commands, of which this one is the worst. Otherwise 1.
+    pub count: i64,
+    /// The Unix time of the newest of them.
+    pub last_s: i64,
 }
 
 /// The entries of a reply, the newest first, without the commands of monitoring tools.
 pub fn entries(reply: &Value) -> impl Iterator<Item = Entry<'_>> {
     items(reply).iter().filter_map(|entry| {
-        let [_, time, micros, words, client, client_name, ..] = items(entry) else { return None };
+        let [_, time, micros, words, client, client_name, rest @ ..] = items(entry) else {
+            return None;
+        };
+        let (count, last) = match rest {
+            [Value::Integer(count), last] => (*count, last),
+            _ => (1, time),
+        };
         let words: Vec<&[u8]> = items(words).iter().filter_map(Value::as_bytes).collect();
         let name = words.first()?;
         if MONITORING.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes())) {
@@ -36,6 +46,8 @@ pub fn entries(reply: &Value) -> impl Iterator<Item = Entry<'_>> {
             words,
             client: client.as_bytes()?,
             client_name: client_name.as_bytes()?,
+            count,
+            last_s: last.as_integer()?,
         })
     })
 }

@@ -60,8 +60,10 @@ fn plan(arguments: &Arguments, old: Option<&State>) -> Result<Changes, String> {
 
 /// Only a new profile gets new secrets, because a running cluster would not know them.
 fn secrets(changes: &mut Changes, is_new: bool) -> Result<Secrets, String> {
-    // The proxies of a cluster that has no such user log in as the applications do.
-    let lacks_proxy = !is_new && changes.profile.password(render::PROXY_USER)?.is_none();
+    let mut lacking = Vec::new();
+    for user in render::LATER_USERS.into_iter().filter(|_| !is_new) {
+        lacking.extend(changes.profile.password(user)?.is_none().then_some(user));
+    }
     let mut secret = |name: &str| {
         if !is_new {
             return changes.profile.secret(name)?.ok_or_else(|| changes.missing(name));
@@ -69,8 +71,7 @@ fn secrets(changes: &mut Changes, is_new: bool) -> Result<Secrets, String> {
         profile::random_secret().inspect(|it| changes.put(name, format!("{it}\n"), PRIVATE))
     };
     let mut passwords = BTreeMap::new();
-    for (user, _) in render::users().filter(|(user, _)| !lacks_proxy || *user != render::PROXY_USER)
-    {
+    for (user, _) in render::users().filter(|(user, _)| !lacking.contains(user)) {
         passwords.insert(user, secret(&profile::password_file(user))?);
     }
     Ok(Secrets { passwords, cluster: secret("cluster-secret")? })

@@ -15,10 +15,6 @@ use crate::login::{self, Login};
 
 /// A longer prefix does not widen the column for all rows.
 const PREFIX_WIDTH_MAX: usize = 60;
-/// If the keys explain less of the servers' data, the sample may have missed very large ones.
-const EXPLAINED_SHARE_MIN: f64 = 0.7;
-/// A server's own buffers and tables can explain a smaller gap.
-const GAP_BYTES_MIN: f64 = 16.0 * 1024.0 * 1024.0;
 
 #[derive(clap::Args)]
 #[command(
@@ -181,8 +177,7 @@ fn notes(census: &Census) -> Vec<String> {
     if !census.exact {
         notes.push("ERROR is the 95% margin of SHARE, in points. --all measures every key.".into());
         let dataset = census.dataset_bytes.unwrap_or(0);
-        let (found, used) = (total.bytes as f64, dataset as f64);
-        if found < used * EXPLAINED_SHARE_MIN && used - found > GAP_BYTES_MIN {
+        if larder_admin::keys::is_unexplained(total.bytes, dataset) {
             notes.push(format!(
                 "The data takes {}, so the sample may have missed a few very large keys. --all finds them.",
                 bytes(dataset)

@@ -4,6 +4,7 @@
 //! load that began earlier is refused.
 
 pub mod body;
+pub mod contents;
 mod options;
 pub mod selection;
 mod write_through;

@@ -532,6 +532,8 @@ pub enum Special {
     Asks,
     /// A link sends it to carry out another request, whose rights the entry node has checked. It needs no right on a link.
     Auxiliary,
+    /// It needs no right, because it does nothing but prepare commands that need theirs.
+    NeedsNoRight,
     /// Does not use up a preceding CLIENT CACHING.
     KeepsCaching,
     /// With ON, it is answered although replies were off. Read from the subcommand's row.

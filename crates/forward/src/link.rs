@@ -16,7 +16,7 @@ use crate::part::{Kind, Needs, Part};
 use crate::queue::{Ticket, Transport};
 use crate::refusal::Refusal;
 use crate::scan;
-use crate::sequence::{SKIPPED, Sequencing};
+use crate::sequence::{SKIPPED, Sender, Sequencing};
 use crate::subscriptions::{Change, Subscriptions, Wanted};
 use crate::trunk::{BLOCKED_AS, FINAL, STANDS_BY, STREAM_KEPT_BYTES};
 
@@ -279,6 +279,14 @@ impl Link {
     /// Says whether it should. That takes effect once no reply is under way.
     pub fn want_sequence(&mut self, is_wanted: bool) {
         self.sequence.is_wanted = is_wanted;
+    }
+
+    /// Names the client of a stream. The node is told once no reply is under way.
+    #[inline]
+    pub fn set_sender(&mut self, sender: &Arc<Sender>) {
+        if self.is_stream {
+            self.sequence.set_sender(sender);
+        }
     }
 
     /// What carries the parts that are under way.

@@ -16,11 +16,11 @@ export function roundUp(value, unit) {
 }
 
 /**
- * @param {string} label What a screen reader says in its place.
  * @param {Line[]} lines The first one is filled. An unknown value leaves a gap.
  * @param {{ x: number, kind: string }[]} marks Vertical lines.
+ * @param {[from: number, to: number][]} doubts The parts in which the lines lack some node.
  */
-export function chart(label, lines, marks) {
+export function chart(lines, marks, doubts) {
   const grid = [0, 50, 100].map((y) => svg("path", { class: "grid", d: `M0 ${y}H100` }));
   const paths = lines.map((line, at) => {
     const runs = unbrokenRuns(line);
@@ -34,8 +34,9 @@ export function chart(label, lines, marks) {
     );
   });
   const verticals = marks.map(({ x, kind }) => svg("path", { class: `mark ${kind}`, d: `M${(x * 100).toFixed(2)} 0V100` }));
-  const attributes = { class: "plot", viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": label };
-  return svg("svg", attributes, grid, paths, verticals);
+  const attributes = { class: "plot", viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" };
+  const bands = doubts.map(([from, to]) => `M${(from * 100).toFixed(2)} 0H${(to * 100).toFixed(2)}V100H${(from * 100).toFixed(2)}Z`);
+  return svg("svg", attributes, svg("path", { class: "doubt", d: bands.join("") }), grid, paths, verticals);
 }
 
 /**

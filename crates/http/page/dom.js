@@ -48,6 +48,21 @@ export function svg(tag, attributes, ...children) {
   return fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
 }
 
+/** @param {string} id */
+export function byId(id) {
+  const element = document.getElementById(id);
+  if (!element) throw new Error(`index.html has no element ${id}`);
+  return element;
+}
+
+/**
+ * A remark below a panel's content.
+ * @param {...Child} children
+ */
+export function note(...children) {
+  return html("p", { class: "note" }, children);
+}
+
 /**
  * The text of a panel that has nothing to list.
  * @param {string} text
@@ -114,7 +129,8 @@ function isStyled(node) {
  */
 function patch(old, wanted) {
   for (const name of old.getAttributeNames()) {
-    if (!wanted.hasAttribute(name)) old.removeAttribute(name);
+    // The viewer has opened the details.
+    if (!wanted.hasAttribute(name) && name !== "open") old.removeAttribute(name);
   }
   for (const { name, value } of wanted.attributes) {
     if (old.getAttribute(name) === value) continue;

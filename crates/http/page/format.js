@@ -67,3 +67,42 @@ export function age(seconds) {
   const [size, unit] = units.find(([length]) => seconds >= 2 * length) ?? [1, "s"];
   return `${Math.floor(seconds / size)} ${unit}`;
 }
+
+/** @type {Format} */
+export const bandwidth = (value) => (value === null || value === undefined ? "–" : `${bytes(value)}/s`);
+
+/**
+ * A length of time in up to three units.
+ * @param {number} ms
+ */
+export function duration(ms) {
+  if (ms < 1000) return `${Math.round(ms)} ms`;
+  const seconds = Math.floor(ms / 1000);
+  const parts = [`${Math.floor(seconds / 86_400)} d`, `${Math.floor(seconds / 3600) % 24} h`, `${Math.floor(seconds / 60) % 60} min`, `${seconds % 60} s`];
+  return parts.slice(parts.findIndex((part) => !part.startsWith("0"))).slice(0, 3).join(" ");
+}
+
+/**
+ * A list of names. A long one is cut short.
+ * @param {string[]} names
+ */
+export function some(names, total = names.length) {
+  const shown = names.slice(0, 3);
+  return shown.join(", ") + (total > shown.length ? ` and ${total - shown.length} more` : "");
+}
+
+/**
+ * A key's name in which a backslash is doubled only if it would begin an escape. The node reads both forms alike.
+ * @param {string} name
+ */
+export function keyName(name) {
+  return name.replace(/\\(.)/g, (pair, second, at) => (second === "\\" && !/[\\nrt0xu]/.test(name[at + 2] ?? "") ? second : pair));
+}
+
+/** @type {Record<string, string | undefined>} */
+const TYPES = { "ReJSON-RL": "JSON", "MBbloom--": "Bloom filter", bloomfltr: "Bloom filter", zset: "sorted set" };
+
+/** @param {string} kind The reply to TYPE. */
+export function typeName(kind) {
+  return TYPES[kind] ?? kind;
+}

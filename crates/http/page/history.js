@@ -1,18 +1,16 @@
-// Turns the counters of successive refreshes into rates, and keeps the last hour for the charts.
+// Keeps the last hour for the charts, and turns the counters of successive refreshes into the rates of nodes and users.
 
-/** @import { Details, Point, Status, TimelineEvent } from "./types" */
+/** @import { Details, Point, Status } from "./types" */
 
 const KEPT_MS = 60 * 60_000;
-/** Between refreshes that are further apart, the samples of the nodes show more. */
-const GAP_SECONDS = 12;
-/** The samples of the nodes show a change of role within this time. */
-const SAMPLE_DELAY_MS = 6000;
+/** The points of two refreshes that are further apart may not meet. */
+const GAP_SECONDS = 14;
 const USER_PREFIX = "userstat_";
 
 export class History {
   /** @type {Point[]} */
   points = [];
-  /** Whether the page has not watched some part of the last hour. */
+  /** Whether the nodes may know more of the last hour than the page does. */
   lacksPast = true;
   /** @type {Map<string, number>} Requests per second, by node ID. */
   rates = new Map();
@@ -23,66 +21,29 @@ export class History {
 
   /** @param {Status} status */
   add(status) {
-    const pairs = this.#last ? comparable(this.#last, status) : [];
-    const seconds = (status.time_ms - (this.#last?.time_ms ?? 0)) / 1000;
-    // A node that has just started may have missed a failover.
-    const started = status.events.at(-1)?.time_ms ?? 0;
-    this.lacksPast ||= (this.#last?.time_ms ?? 0) < started + SAMPLE_DELAY_MS;
+    const last = this.#last;
+    const pairs = last ? comparable(last, status) : [];
+    const seconds = (status.time_ms - (last?.time_ms ?? 0)) / 1000;
+    const hasReturned = Object.entries(status.details).some(([id, details]) => last?.details[id]?.run_id !== details?.run_id);
+    this.lacksPast ||= seconds > GAP_SECONDS || hasReturned;
     this.#last = status;
-    this.lacksPast ||= seconds > GAP_SECONDS;
     this.rates = new Map();
     for (const { id, before, after } of pairs) {
       const requests = growth(before.requests, after.requests);
       if (requests !== null && seconds > 0) this.rates.set(id, requests / seconds);
     }
     this.userRates = seconds > 0 ? ratesByUser(pairs, seconds) : new Map();
-    const hits = sum(pairs.map(({ before, after }) => growth(before.hits, after.hits))) ?? 0;
-    const misses = sum(pairs.map(({ before, after }) => growth(before.misses, after.misses))) ?? 0;
-    const rateOf = (/** @type {"evictions" | "errors" | "oom_errors"} */ counter) => {
-      const added = sum(pairs.map(({ before, after }) => growth(before[counter], after[counter])));
-      return added !== null && seconds > 0 ? added / seconds : null;
-    };
-    const { nodes } = status.survey;
-    const lags = nodes.flatMap((node) => node.lag_bytes ?? []);
-    const latencies = latencyGrowth(pairs);
     this.points = this.points.filter(({ time }) => time > status.time_ms - KEPT_MS && time < status.time_ms);
-    this.points.push({
-      time: status.time_ms,
-      requests: sum([...this.rates.values()]),
-      hitRatio: hits + misses > 0 ? hits / (hits + misses) : null,
-      p50: percentile(latencies, 0.5),
-      p99: percentile(latencies, 0.99),
-      memory: sum(nodes.map((node) => node.used_memory)),
-      lag: lags.length > 0 ? Math.max(...lags) : null,
-      evictions: rateOf("evictions"),
-      errors: rateOf("errors"),
-      oomErrors: rateOf("oom_errors"),
-    });
+    this.fill(status.points);
   }
 
-  /** @param {Point[]} past The sums of the nodes' own samples, which replace the points of the same time. */
-  fill(past) {
-    this.lacksPast = false;
-    if (past.length === 0) return;
-    const [first, last] = [past[0].time, past[past.length - 1].time];
-    const own = this.points.filter((point) => point.requests !== null);
-    this.points = [...own.filter(({ time }) => time < first), ...past, ...own.filter(({ time }) => time > last)];
-  }
-
-  /**
-   * A node's timeline, with the failovers that only the samples show, such as the one that its own crash caused.
-   * @param {TimelineEvent[]} events
-   * @returns {TimelineEvent[]}
-   */
-  withFailovers(events) {
-    const started = events.at(-1)?.time_ms;
-    if (started === undefined) return events;
-    const isKnown = (/** @type {number} */ time) => events.some((event) => event.kind === "failover" && Math.abs(event.time_ms - time) < SAMPLE_DELAY_MS);
-    /** @type {TimelineEvent[]} */
-    const missed = this.points
-      .filter(({ time, promoted }) => promoted && time < started + SAMPLE_DELAY_MS && !isKnown(time))
-      .flatMap(({ time, promoted = [] }) => promoted.map((node) => ({ time_ms: time, kind: "failover", text: `${node} became a primary.` })));
-    return [...events, ...missed].sort((a, b) => b.time_ms - a.time_ms);
+  /** @param {Point[]} points They replace the points of the same time, unless those were made while more nodes answered. */
+  fill(points) {
+    const byTime = new Map(this.points.map((point) => [point.time, point]));
+    for (const point of points) {
+      if (point.lacks <= (byTime.get(point.time)?.lacks ?? Infinity)) byTime.set(point.time, point);
+    }
+    this.points = [...byTime.values()].sort((a, b) => a.time - b.time);
   }
 }
 
@@ -144,35 +105,4 @@ function comparable(old, now) {
  */
 function growth(before, after) {
   return before === null || after === null || after < before ? null : after - before;
-}
-
-/**
- * The new requests of all nodes by the upper bound of their run time, in ascending order.
- * @param {{ before: Details, after: Details }[]} pairs
- */
-function latencyGrowth(pairs) {
-  /** @type {Map<number, number>} */
-  const buckets = new Map();
-  for (const { before, after } of pairs) {
-    if (!before.latency || !after.latency) continue;
-    for (const [bound, calls] of Object.entries(after.latency)) {
-      const added = growth(before.latency[bound] ?? 0, calls) ?? 0;
-      buckets.set(Number(bound), (buckets.get(Number(bound)) ?? 0) + added);
-    }
-  }
-  return [...buckets].sort(([a], [b]) => a - b);
-}
-
-/**
- * Interpolates within a bucket, which reaches from half of its bound to its bound.
- * @param {[bound: number, calls: number][]} buckets
- * @param {number} share
- */
-function percentile(buckets, share) {
-  let rest = share * (sum(buckets.map(([, calls]) => calls)) ?? 0);
-  for (const [bound, calls] of buckets) {
-    if (calls > 0 && rest <= calls) return (bound / 2) * (1 + rest / calls);
-    rest -= calls;
-  }
-  return null;
 }

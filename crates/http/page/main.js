@@ -1,12 +1,15 @@
 // Fetches the status again and again, and has each panel draw it.
 
-import { ask, reasonOf } from "./api.js";
-import { html, update } from "./dom.js";
+import { Refusal, ask, reasonOf } from "./api.js";
+import { byId, html, update } from "./dom.js";
 import * as format from "./format.js";
 import { History } from "./history.js";
+import { askForLogin, listenForLogins } from "./login.js";
 import { browser } from "./panels/browser.js";
 import { charts } from "./panels/charts.js";
-import { bigKeys, hotKeys } from "./panels/keys.js";
+import { clients } from "./panels/clients.js";
+import { bigKeys, heavyKeys, hotKeys } from "./panels/keys.js";
+import { memory } from "./panels/memory.js";
 import { noLoss } from "./panels/no_loss.js";
 import { prefixes } from "./panels/prefixes.js";
 import { proxies } from "./panels/proxies.js";
@@ -20,27 +23,26 @@ import { timeline } from "./panels/timeline.js";
 import { users } from "./panels/users.js";
 import { verdict } from "./panels/verdict.js";
 import { zones } from "./panels/zones.js";
+import { isBrowsing } from "./place.js";
 import { shardsOf } from "./shards.js";
 
 /** @import { Panel, Status, View } from "./types" */
 
 /** @type {Panel[]} */
-const PANELS = [verdict, charts, zones, timeline, noLoss, proxies, regions, storage, users, slots, kept, sizing, prefixes, hotKeys, bigKeys, browser, slowCommands];
+const PANELS = [
+  verdict, zones, timeline, charts, clients, hotKeys, heavyKeys, bigKeys, memory, prefixes, slowCommands,
+  noLoss, proxies, regions, storage, users, slots, kept, sizing, browser,
+];
 
 const INTERVAL_MS = 2000;
 const HIDDEN_INTERVAL_MS = 15_000;
+/** An answer takes 1.5 s longer while another node is silent. Beyond this, the page's own node is taken for silent. */
+const LATE_MS = 3500;
 
 const history = new History();
 /** @type {View | null} */
 let view = null;
 let isPaused = false;
-
-/** @param {string} id */
-function byId(id) {
-  const element = document.getElementById(id);
-  if (!element) throw new Error(`index.html has no element ${id}`);
-  return element;
-}
 
 /**
  * Adds a panel to the page, and returns the function that draws it.
@@ -48,52 +50,102 @@ function byId(id) {
  */
 function mount(panel) {
   const body = html("div", { class: "body" });
-  const title = html("h2", { id: `${panel.id}-title`, class: panel.isBare ? "unseen" : null }, panel.title);
+  const title = html("h2", { id: `${panel.id}-title`, class: panel.isBare ? "unseen" : null, tabindex: -1 }, panel.title);
   const className = `${panel.width} ${panel.isBare ? "bare" : "card"}`;
   const attributes = { id: panel.id, class: className, "aria-labelledby": title.id, hidden: "" };
   byId("panels").append(html("section", attributes, title, body));
   const section = byId(panel.id);
   const draw = () => {
-    const content = view && panel.render(view);
+    const content = view && isBrowsing() === (panel === browser) && panel.render(view);
+    const focused = body.contains(document.activeElement) && document.activeElement?.getAttribute("href");
     section.hidden = !content;
     update(body, content);
+    // Rows change places, and the focus follows its link.
+    if (focused && document.activeElement?.getAttribute("href") !== focused) {
+      ([...body.querySelectorAll("a")].find((link) => link.getAttribute("href") === focused) ?? title).focus({ preventScroll: true });
+    }
   };
   panel.listen?.(section, draw);
   return draw;
 }
 
+function drawAll() {
+  byId("to-keys").setAttribute("aria-current", String(isBrowsing()));
+  byId("to-overview").setAttribute("aria-current", String(!isBrowsing()));
+  drawings.forEach((draw) => draw());
+}
+
+/** The browser cannot scroll to a panel that was hidden when the address changed. */
+function goToPlace() {
+  drawAll();
+  document.getElementById(location.hash.slice(1))?.scrollIntoView();
+}
+
 /** @param {Status} status */
 function show(status) {
-  const events = history.withFailovers(status.events);
-  view = { status: { ...status, events }, points: [...history.points], rates: history.rates, userRates: history.userRates, shards: shardsOf(status.survey) };
+  const isFirst = view === null;
+  view = { status, points: history.points, rates: history.rates, userRates: history.userRates, shards: shardsOf(status.survey) };
   const own = status.survey.nodes.find((node) => node.id === status.node);
   update(byId("source"), own ? `seen from ${own.address}` : "");
   update(byId("updated"), `Updated ${format.time(status.time_ms)}`);
+  update(byId("user"), ["User ", html("b", {}, status.user)]);
+  byId("viewer").hidden = false;
+  document.querySelector("nav")?.removeAttribute("hidden");
   document.title = status.has_verdict ? `Larder: ${status.survey.verdict}` : "Larder";
-  drawings.forEach((draw) => draw());
+  if (isFirst) goToPlace();
+  else drawAll();
+}
+
+/** The pages of the other nodes, as far as they have one. */
+function otherPages() {
+  const { survey, details, node } = view?.status ?? {};
+  return (survey?.nodes ?? []).flatMap(({ id, address }) => {
+    const port = id !== node && details?.[id]?.http_port;
+    return port ? [[" ", html("a", { href: `${location.protocol}//${address.replace(/\d+$/, String(port))}/${location.hash}` }, address)]] : [];
+  });
 }
 
 /** @param {string} text Empty if there is no problem. */
 function showProblem(text) {
-  update(byId("problem"), text);
+  const others = otherPages().slice(0, 5);
+  const shown = view && ` The page shows the state at ${format.time(view.status.time_ms)}.`;
+  update(byId("problem"), text && [text, shown, others.length > 0 && [" Try another node:", others]]);
   byId("problem").hidden = !text;
   byId("panels").classList.toggle("stale", Boolean(text));
+  if (text) document.title = "Larder: no answer";
 }
 
+/** The charts do without the last hour until it can be had. */
+async function fetchPast() {
+  history.lacksPast = false;
+  try {
+    history.fill(await ask("api/history"));
+    if (view && !isPaused) view.points = history.points;
+    drawAll();
+  } catch {
+    history.lacksPast = true;
+  }
+}
+
+/** Returns false if the login is refused. Asking again would only fill the node's log. */
 async function refresh() {
+  const alarm = setTimeout(() => showProblem("This node does not answer."), LATE_MS);
   try {
     /** @type {Status} */
     const status = await ask("api/status");
     history.add(status);
-    // The charts do without the nodes' samples if those cannot be had.
-    if (history.lacksPast && !document.hidden) history.fill(await ask("api/history").catch(() => []));
     if (!isPaused) show(status);
     showProblem("");
+    if (history.lacksPast && !document.hidden) fetchPast();
   } catch (error) {
-    const shown = view ? ` The page shows the state at ${format.time(view.status.time_ms)}.` : "";
-    showProblem(`${reasonOf(error)}${shown}`);
-    document.title = "Larder: no answer";
+    const isRefused = error instanceof Refusal;
+    if (view || !isRefused) showProblem(reasonOf(error));
+    if (isRefused) askForLogin(reasonOf(error), true);
+    return !isRefused;
+  } finally {
+    clearTimeout(alarm);
   }
+  return true;
 }
 
 /**
@@ -110,11 +162,8 @@ function rest(ms) {
 
 async function keepRefreshing() {
   // Rates need two answers, so the second comes sooner.
-  for (let interval = INTERVAL_MS / 4; ; interval = document.hidden ? HIDDEN_INTERVAL_MS : INTERVAL_MS) {
-    const began = performance.now();
-    await refresh();
-    // A large or slow cluster is asked less often.
-    await rest(Math.max(interval, performance.now() - began));
+  for (let interval = INTERVAL_MS / 4; await refresh(); interval = document.hidden ? HIDDEN_INTERVAL_MS : INTERVAL_MS) {
+    await rest(interval);
   }
 }
 
@@ -123,4 +172,7 @@ byId("pause").addEventListener("click", () => {
   isPaused = !isPaused;
   byId("pause").setAttribute("aria-pressed", String(isPaused));
 });
+addEventListener("hashchange", goToPlace);
+// Nothing that the former user has seen may stay.
+listenForLogins(() => location.reload());
 keepRefreshing();

@@ -1,6 +1,9 @@
 // Groups the nodes of a survey into shards.
 
-/** @import { ClusterNode, Shard, Survey } from "./types" */
+import { note } from "./dom.js";
+import * as format from "./format.js";
+
+/** @import { ClusterNode, Details, Shard, Status, Survey } from "./types" */
 
 const COLORS = 8;
 
@@ -14,6 +17,17 @@ const lastSeenIn = new Map();
 /** @param {ClusterNode} node */
 export function isDown(node) {
   return node.health === "failed" || node.health === "suspected";
+}
+
+/**
+ * The remark for a list to which some nodes have not contributed.
+ * @param {Status} status
+ * @param {string} what The subject of its sentence, in the plural.
+ * @param {(details: Details) => unknown} part A node's contribution.
+ */
+export function noteOnMissing({ survey, details }, what, part) {
+  const missing = survey.nodes.filter(({ id }) => !details[id] || !part(details[id])).map((node) => node.address);
+  return missing.length > 0 && note(`Incomplete: the ${what} of ${format.some(missing)} are missing.`);
 }
 
 /**

@@ -50,11 +50,13 @@ export interface Key {
   db: number;
   kind: string;
   amount: number;
+  peak: [amount: number, time_s: number] | null;
 }
 
 export interface KeyStats {
   hot: Key[];
   big: Key[];
+  heavy: Key[];
   hot_slots: [slot: number, rate: number][];
   ranges: [first: number, last: number, rate: number, keys: number, bytes: number][];
   is_scanned: boolean;
@@ -62,9 +64,13 @@ export interface KeyStats {
 
 export interface PrefixRow {
   prefix: string;
+  beside?: string[];
   db: number | null;
   depth: number;
   keys: number;
+  sampled_keys: number;
+  is_counted: boolean;
+  lower_bound: boolean;
   bytes: number;
   byte_share: number;
   byte_share_error: number;
@@ -78,41 +84,64 @@ export interface Prefixes {
   samples: number;
   missing_shards: number;
   is_pending: boolean;
+  is_complete: boolean;
+  unexplained_bytes: number | null;
 }
 
 export interface SlowCommand {
   time_s: number;
   micros: number;
+  count: number;
+  last_s: number;
   words: (string | null)[];
   client: string;
   client_name: string;
 }
 
+export interface Highest {
+  value: number;
+  time_ms: number;
+}
+
+export interface BusyClient {
+  host: string | null;
+  user: string | null;
+  name: string | null;
+  connections: number;
+  bytes_per_second: number;
+  most_connections: Highest | null;
+  most_bytes: Highest | null;
+}
+
 export interface Details {
   run_id: string;
   clients: number | null;
-  hits: number | null;
-  misses: number | null;
   requests: number | null;
-  evictions: number | null;
-  errors: number | null;
-  oom_errors: number;
+  http_port: number | null;
+  has_past: boolean;
   kept: { keys: number; bytes: number; bytes_without_ttl: number; share: number | null };
-  latency: Record<string, number> | null;
+  memory: { data: number; backlog: number; lagging_replicas: number; connections: number; other: number } | null;
   keys: KeyStats | null;
-  slow: SlowCommand[];
+  slow: SlowCommand[] | null;
+  busy_clients: BusyClient[];
   fields: Record<string, string>;
 }
 
 export interface TimelineEvent {
   time_ms: number;
-  kind: "failover" | "move" | "failure" | "recovery" | "change";
+  last_ms: number;
+  kind: string;
   text: string;
+  keys?: number;
+  repeats: number;
+  cause?: { user: string | null; address: string | null; name: string | null };
+  nodes: string[];
 }
 
 export interface Status {
   time_ms: number;
   node: string;
+  user: string;
   survey: Survey;
   has_verdict: boolean;
   notice: string | null;
@@ -120,13 +149,17 @@ export interface Status {
   details: Record<string, Details | undefined>;
   prefixes: Prefixes | null;
   events: TimelineEvent[];
+  points: Point[];
 }
 
 /** The document at /api/keys (src/keys.rs). */
 export interface FoundKeys {
-  keys: { name: string; is_cut: boolean }[];
+  keys: { name: string; is_cut: boolean; is_exact: boolean }[];
+  missing: string[];
   cursor: string | null;
 }
+
+export type Cell = string | { text: string; is_escaped: boolean; is_cut: boolean };
 
 /** The document at /api/key (src/keys/value.rs). */
 export interface KeyValue {
@@ -134,14 +167,16 @@ export interface KeyValue {
   ttl_ms: number | null;
   bytes: number | null;
   length: number | null;
-  text: string | null;
+  text: Cell | null;
+  entry: { stored_ms: number; fresh_until_ms: number; version: string; tags: string[]; absence: string | null } | null;
   columns: string[];
-  rows: string[][];
+  rows: Cell[][];
   is_partial: boolean;
+  next: string | null;
   notice: string | null;
 }
 
-/** The figures of the whole cluster between two refreshes, or two samples (/api/history). `null` stands for unknown. */
+/** The figures of the whole cluster between two samples (src/status/charts.rs). `null` stands for unknown. */
 export interface Point {
   time: number;
   requests: number | null;
@@ -153,8 +188,16 @@ export interface Point {
   evictions: number | null;
   errors: number | null;
   oomErrors: number | null;
-  /** The addresses of the replicas that became primaries. */
-  promoted?: string[];
+  used: number | null;
+  limit: number | null;
+  connections: number | null;
+  received: number | null;
+  sent: number | null;
+  cpu: number | null;
+  keys: number | null;
+  /** The number of nodes without a sample, and the addresses of some. */
+  lacks: number;
+  lacking?: string[];
 }
 
 export interface Shard {
@@ -181,7 +224,7 @@ export interface Panel {
   id: string;
   title: string;
   /** The share of a wide screen. */
-  width: "full" | "two-thirds" | "half" | "third";
+  width: "full" | "half";
   /** The panel draws its own cards, and only screen readers get its title. */
   isBare?: boolean;
   /** The content; `null` hides the panel. */

@@ -31,8 +31,12 @@ pub enum Refusal {
     NeedsTls,
     /// The Host header does not name this node.
     ForeignHost,
-    /// The password is missing or wrong.
+    /// The password is missing.
     NeedsLogin,
+    /// The user or the password is wrong.
+    WrongLogin,
+    /// The node does not know its users yet.
+    NoLoginsYet,
     /// Other machines can reach the port, and the user has given no password.
     KeysNeedPassword,
     /// The user may not run this command, which shows the same.
@@ -74,12 +78,15 @@ fn is_kept_out(policy: &Policy, peer: SocketAddr) -> bool {
     policy.protected_mode && !policy.needs_password && !is_near
 }
 
+/// The checks for the page's files. They hold no data, and the page asks for the password itself.
+pub fn admit_file(host: &dyn Host, origin: &Origin, headers: &HeaderMap) -> Result<(), Refusal> {
+    admit_probe(host, origin, headers)?;
+    if origin.is_tls || host.policy().allows_plain { Ok(()) } else { Err(Refusal::NeedsTls) }
+}
+
 /// The checks for every other request. They are repeated for each request, so a change of the users applies at once.
 pub fn admit(host: &dyn Host, origin: &Origin, headers: &HeaderMap) -> Result<Admitted, Refusal> {
-    admit_probe(host, origin, headers)?;
-    if !origin.is_tls && !host.policy().allows_plain {
-        return Err(Refusal::NeedsTls);
-    }
+    admit_file(host, origin, headers)?;
     let header = headers.get(AUTHORIZATION);
     let credentials = header.map(|value| parse_basic(value.as_bytes()).ok_or(Refusal::NeedsLogin));
     let credentials = credentials.transpose()?;
@@ -88,7 +95,11 @@ pub fn admit(host: &dyn Host, origin: &Origin, headers: &HeaderMap) -> Result<Ad
         certificate: origin.certificate.as_ref(),
         peer: origin.peer,
     };
-    let viewer = host.log_in(&login).ok_or(Refusal::NeedsLogin)?;
+    let viewer = host.log_in(&login).ok_or_else(|| match credentials {
+        _ if !host.checks_logins() => Refusal::NoLoginsYet,
+        Some(_) => Refusal::WrongLogin,
+        None => Refusal::NeedsLogin,
+    })?;
     // A user with `nopass` can exist beside a default user who has a password.
     if viewer.proof() == Proof::Nothing {
         check_host(host, origin, headers)?;

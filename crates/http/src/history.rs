@@ -2,14 +2,18 @@
 //! `INFO history`, and in the file that outlives a restart. This module must never know where the figures come from.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt::{self, Write};
+use std::fmt;
 
 /// The time between two samples.
 pub const STEP_MS: u64 = 2000;
 /// The age at which a sample is dropped.
 pub const KEPT_MS: u64 = 3_600_000;
-/// The oldest samples go early if the lines take more. A busy node's hour takes about 400 kB.
-pub const BYTES_MAX: usize = 800_000;
+/// The oldest samples go early if the lines take more. A busy node's hour takes about 600 kB.
+pub const BYTES_MAX: usize = 900_000;
+/// The time that each refresh of the page covers.
+pub const RECENT_MS: u64 = 20_000;
+/// Begins each line.
+pub(crate) const LINE: &str = "at_";
 
 /// Commands of monitoring tools and of replication links.
 const UNCOUNTED: &[&str] = &[
@@ -46,8 +50,25 @@ pub struct Sample {
     pub errors: u64,
     /// The errors that were refusals for lack of memory.
     pub oom_errors: u64,
+    /// Bytes from clients.
+    pub received: u64,
+    /// Bytes to clients.
+    pub sent: u64,
+    /// The processor time of the process.
+    pub cpu_ms: u64,
     /// `used_memory` at its end.
     pub memory: u64,
+    /// The part of that which `maxmemory` does not count.
+    pub uncounted: u64,
+    /// `maxmemory`.
+    pub limit: u64,
+    /// The keys at its end.
+    pub keys: u64,
+    /// The connections of applications at its end.
+    pub connections: u64,
+    /// The nodes that it knew, itself included. It is 0 in a sample of release 0.7, which also lacks traffic, CPU, keys and
+    /// connections.
+    pub nodes: u64,
     /// The bytes from before its start that the slowest replica had not acknowledged at its end.
     pub lag: u64,
     /// The requests by the upper bound of their run time in microseconds.
@@ -55,10 +76,9 @@ pub struct Sample {
 }
 
 impl Sample {
-    fn figures(&mut self) -> [(&'static str, &mut u64); 11] {
+    /// The figures with their names.
+    fn figures(&mut self) -> impl Iterator<Item = (&'static str, &mut u64)> {
         [
-            ("ms", &mut self.elapsed_ms),
-            ("replica", &mut self.replica),
             ("requests", &mut self.requests),
             ("applied", &mut self.applied),
             ("hits", &mut self.hits),
@@ -66,22 +86,56 @@ impl Sample {
             ("evictions", &mut self.evictions),
             ("errors", &mut self.errors),
             ("oom", &mut self.oom_errors),
+            ("in", &mut self.received),
+            ("out", &mut self.sent),
+            ("cpu", &mut self.cpu_ms),
+            ("ms", &mut self.elapsed_ms),
+            ("replica", &mut self.replica),
             ("memory", &mut self.memory),
+            ("extra", &mut self.uncounted),
+            ("limit", &mut self.limit),
+            ("keys", &mut self.keys),
+            ("conns", &mut self.connections),
+            ("nodes", &mut self.nodes),
             ("lag", &mut self.lag),
         ]
+        .into_iter()
+    }
+
+    fn combine(&mut self, other: &Sample, combine: fn(u64, u64) -> u64) {
+        for ((_, own), (_, other)) in self.figures().zip(other.clone().figures()) {
+            *own = combine(*own, *other);
+        }
+        for (bound, count) in &other.latency {
+            let own = self.latency.entry(*bound).or_default();
+            *own = combine(*own, *count);
+        }
+    }
+
+    /// Adds other counters to these.
+    pub fn add(&mut self, other: &Sample) {
+        self.combine(other, u64::saturating_add);
+    }
+
+    /// How much these counters have grown.
+    #[must_use]
+    pub fn since(&self, before: &Sample) -> Sample {
+        let mut growth = self.clone();
+        growth.combine(before, u64::saturating_sub);
+        growth
     }
 
     /// Reads a line such as `at_1799000000000:ms=2001,requests=12,us4=12`. Figures with unknown names are skipped.
     #[must_use]
     pub fn parse(line: &str) -> Option<Sample> {
-        let (time, figures) = line.strip_prefix("at_")?.split_once(':')?;
+        let (time, figures) = line.strip_prefix(LINE)?.split_once(':')?;
         let mut sample = Sample { time_ms: time.parse().ok()?, ..Sample::default() };
         for figure in figures.split(',') {
             let (name, value) = figure.split_once('=')?;
             let value = value.parse().ok().filter(|value| *value > 0)?;
             if let Some(bound) = name.strip_prefix("us").and_then(|bound| bound.parse().ok()) {
                 sample.latency.insert(bound, value);
-            } else if let Some((_, own)) = sample.figures().into_iter().find(|it| it.0 == name) {
+            } else if let Some((_, own)) = sample.figures().find(|it| it.0 == name) {
                 *own = value;
             }
         }
@@ -92,9 +146,9 @@ impl Sample {
 /// The line without its end. Figures that are 0 are left out.
 impl fmt::Display for Sample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at_{}", self.time_ms)?;
+        write!(f, "{LINE}{}", self.time_ms)?;
         let mut separator = ':';
-        for (name, value) in self.clone().figures().into_iter().filter(|(_, value)| **value > 0) {
+        for (name, value) in self.clone().figures().filter(|(_, value)| **value > 0) {
             write!(f, "{}{name}={value}", std::mem::replace(&mut separator, ','))?;
         }
         let mut used = self.latency.iter().filter(|(_, count)| **count > 0);
@@ -138,12 +192,18 @@ impl History {
     /// All lines, each ended as in INFO.
     #[must_use]
     pub fn text(&self) -> String {
-        let mut text = String::with_capacity(self.bytes + 2 * self.lines.len());
-        for (_, line) in &self.lines {
-            // Writing to a string cannot fail.
-            let _ = write!(text, "{line}\r\n");
-        }
-        text
+        self.last_lines(usize::MAX)
+    }
+
+    /// The lines that cover [`RECENT_MS`], and some more for a clock that differs.
+    #[must_use]
+    pub fn recent_text(&self) -> String {
+        self.last_lines(usize::try_from(2 * RECENT_MS / STEP_MS).unwrap_or(usize::MAX))
+    }
+
+    fn last_lines(&self, count: usize) -> String {
+        let lines = self.lines.iter().skip(self.lines.len().saturating_sub(count));
+        lines.flat_map(|(_, line)| [line, "\r\n"]).collect()
     }
 }
 
@@ -168,12 +228,12 @@ mod tests {
             for step in 900_000_000..900_004_000 {
                 let latency = (0..16).map(|power| (1 << power, count)).collect();
                 let mut sample = Sample { latency, ..at(step) };
-                sample.figures().into_iter().for_each(|(_, figure)| *figure = count);
+                sample.figures().for_each(|(_, figure)| *figure = count);
                 history.add(&sample);
             }
             assert_eq!(steps(&history).len() as u64 == KEPT_MS / STEP_MS, is_whole);
             let list = history.lines.capacity() * size_of::<(u64, Box<str>)>();
-            assert!(history.text().len() + list < 900_000);
+            assert!(history.text().len() + list < 1_000_000);
         }
     }
 

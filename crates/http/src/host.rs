@@ -10,7 +10,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use crate::metrics::Sample;
-use crate::timeline::Topology;
+use crate::timeline::{Sight, Timeline, Topology};
 
 /// The server. These methods run on the thread that answers probes, so none of them may wait for a worker.
 pub trait Host: Send + Sync + 'static {
@@ -31,6 +31,12 @@ pub trait Host: Send + Sync + 'static {
 
     /// The user who makes a request; `None` if the login fails.
     fn log_in(&self, login: &Login<'_>) -> Option<Box<dyn Viewer>>;
+
+    /// False while the node does not know its users yet.
+    fn checks_logins(&self) -> bool;
+
+    /// Lets `update` change the node's timeline.
+    fn update_timeline(&self, update: &mut dyn FnMut(&mut Timeline));
 
     /// Whether clients should be sent to this node.
     ///
@@ -68,6 +74,12 @@ pub trait Viewer: Send + Sync {
     /// How the request proved who its user is.
     fn proof(&self) -> Proof;
 
+    /// The user's name.
+    fn name(&self) -> &[u8];
+
+    /// The names that the user may list.
+    fn sight(&self) -> Sight;
+
     /// Whether the user may run a command, given with its subcommand.
     fn may_run(&self, command: &[&str]) -> bool;
 
@@ -77,8 +89,11 @@ pub trait Viewer: Send + Sync {
     /// The reply of this node to a command that only reads; `None` if the user may not run it, or it fails.
     fn read(&self, command: &[&str]) -> Option<Value>;
 
-    /// Whether the user may see the name of a key.
+    /// Whether the user may see the name of a key, or this mask of a name.
     fn may_see_key(&self, db: u8, name: &[u8]) -> bool;
+
+    /// Whether the samples that the user gets stand for all keys.
+    fn may_count_all_keys(&self) -> bool;
 
     /// Whether the user may read a key, whose name is known in full.
     fn may_read_key(&self, db: u8, name: &[u8]) -> bool;

@@ -1,7 +1,9 @@
-//! The page's key browser: lists the keys that match a pattern (/api/keys), and shows one of them (/api/key). It sends ordinary read
+//! The page's key browser: finds keys (/api/keys), and shows one of them (/api/key). It sends ordinary read
 //! commands to the client ports as the viewer, so the viewer's permissions and limits apply as they do to any client.
 
+mod cell;
 mod link;
+mod search;
 mod value;
 
 use std::collections::BTreeSet;
@@ -15,6 +17,8 @@ use larder_base::Slot;
 use serde::Serialize;
 
 use self::link::Link;
+use self::search::Search;
+use self::value::Part;
 use crate::access::Admitted;
 use crate::host::{Host, Viewer};
 use crate::query;
@@ -27,7 +31,10 @@ const SCANS_MAX: usize = 200;
 const SEARCH_TIME: Duration = Duration::from_secs(1);
 /// The COUNT of a SCAN doubles up to this, as long as few keys match.
 const COUNT_MAX: usize = 800;
-const PATTERN_BYTES_MAX: usize = 1024;
+/// A shard that is silent for this long is left out of a search.
+const SHARD_TIME: Duration = Duration::from_secs(2);
+/// The time for all commands that read one key.
+const KEY_TIME: Duration = Duration::from_secs(5);
 /// A longer name is cut short in the list. With its escapes, it might not fit into a URL.
 const NAME_BYTES_MAX: usize = 4096;
 
@@ -52,9 +59,11 @@ pub struct Browser<'r> {
     db: u8,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Found {
     keys: Vec<Name>,
+    /// One sentence for each shard that could not be searched.
+    missing: Vec<String>,
     /// The cursor of the next request; `None` once all keys have been looked at.
     cursor: Option<String>,
 }
@@ -63,6 +72,16 @@ struct Found {
 struct Name {
     name: String,
     is_cut: bool,
+    /// It is the whole text that the viewer has typed.
+    is_exact: bool,
+}
+
+/// The progress of one request through the shards.
+struct Scan {
+    search: Search,
+    begun: Instant,
+    sent: usize,
+    count: usize,
 }
 
 impl<'r> Browser<'r> {
@@ -84,56 +103,79 @@ impl<'r> Browser<'r> {
         Ok(Browser { host, viewer: &*admitted.viewer, query, own, access, db })
     }
 
-    /// The next keys that match `pattern`, from `cursor` on. A cursor names the first slot of a shard, and that shard's own cursor.
+    /// The next keys of a [`Search`], from `cursor` on. A cursor names the first slot of a shard, and that shard's own cursor.
     pub fn search(&self) -> Result<String, Problem> {
-        let pattern = query::parameter(self.query, "pattern").unwrap_or_else(|| "*".into());
-        if pattern.len() > PATTERN_BYTES_MAX {
-            return Err(Problem::Request(format!(
-                "A pattern has at most {PATTERN_BYTES_MAX} bytes."
-            )));
-        }
-        let pattern = query::pattern_of(&pattern);
+        let search = Search::of(self.query)?;
         let cursor = query::parameter(self.query, "cursor").unwrap_or_else(|| "0-0".into());
         let cursor =
             cursor.split_once('-').and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
-        let (first, mut cursor): (u16, u64) = cursor
+        let (first, cursor): (u16, u64) = cursor
             .ok_or_else(|| Problem::Request("The cursor is not one of this server's.".into()))?;
-        let (begun, mut scans, mut count) = (Instant::now(), 0, KEYS_WANTED);
-        let mut found = Found { keys: Vec::new(), cursor: None };
-        'shards: for (slot, address) in self.primaries().into_iter().filter(|it| it.0 >= first) {
-            let mut link = self.link(address);
-            loop {
-                if found.keys.len() >= KEYS_WANTED
-                    || scans >= SCANS_MAX
-                    || begun.elapsed() > SEARCH_TIME
-                {
+        let mut found = Found::default();
+        if (first, cursor) == (0, 0) {
+            let exact = search.names.iter().filter(|name| self.exists(name));
+            found.keys.extend(exact.map(|name| Name { is_exact: true, ..Name::of(name) }));
+        }
+        let mut scan = Scan { search, begun: Instant::now(), sent: 0, count: KEYS_WANTED };
+        for (slot, address) in self.primaries().into_iter().filter(|it| it.0 >= first) {
+            let from = if slot == first { cursor } else { 0 };
+            match self.scan_shard(&mut scan, (address, from), &mut found.keys) {
+                Ok(None) => {}
+                Ok(Some(cursor)) => {
                     found.cursor = Some(format!("{slot}-{cursor}"));
-                    break 'shards;
-                }
-                let (from, most) = (cursor.to_string(), count.to_string());
-                let scan =
-                    [b"SCAN", from.as_bytes(), b"MATCH", &pattern, b"COUNT", most.as_bytes()];
-                let reply = link.call(&scan)?;
-                let [next, names] = items(&reply) else { return Err(link.unexpected("SCAN")) };
-                cursor = text(next).parse().map_err(|_| link.unexpected("SCAN"))?;
-                let names = items(names).iter().filter_map(Value::as_bytes);
-                let before = found.keys.len();
-                found
-                    .keys
-                    .extend(names.filter(|it| self.viewer.may_read_key(self.db, it)).map(Name::of));
-                if found.keys.len() - before < KEYS_WANTED / 4 {
-                    count = (2 * count).min(COUNT_MAX);
-                }
-                scans += 1;
-                if cursor == 0 {
                     break;
                 }
+                Err(Problem::Node(reason)) => found.missing.push(reason),
+                // A user who may not list keys can still open one by its name.
+                Err(_) if !found.keys.is_empty() => break,
+                Err(problem) => return Err(problem),
             }
         }
         to_json(&found)
     }
 
-    /// The key `name`, with the first part of its value.
+    /// A shard that fails is reported by the scan.
+    fn exists(&self, name: &[u8]) -> bool {
+        self.viewer.may_read_key(self.db, name)
+            && value::kind(&mut self.link(self.own.clone(), SHARD_TIME), name)
+                .is_ok_and(|kind| kind != value::MISSING)
+    }
+
+    /// Returns the shard's cursor if the request has done enough before its end.
+    fn scan_shard(
+        &self,
+        scan: &mut Scan,
+        (address, mut cursor): (Address, u64),
+        keys: &mut Vec<Name>,
+    ) -> Result<Option<u64>, Problem> {
+        let mut link = self.link(address, SHARD_TIME);
+        while keys.len() < KEYS_WANTED
+            && scan.sent < SCANS_MAX
+            && scan.begun.elapsed() < SEARCH_TIME
+        {
+            let (from, most, search) = (cursor.to_string(), scan.count.to_string(), &scan.search);
+            let words =
+                [b"SCAN", from.as_bytes(), b"MATCH", &search.glob, b"COUNT", most.as_bytes()];
+            let reply = link.call(&words)?;
+            let [next, names] = items(&reply) else { return Err(link.unexpected("SCAN")) };
+            cursor = text(next).parse().map_err(|_| link.unexpected("SCAN"))?;
+            let is_shown = |it: &&[u8]| search.selects(it) && self.viewer.may_read_key(self.db, it);
+            let before = keys.len();
+            keys.extend(
+                items(names).iter().filter_map(Value::as_bytes).filter(is_shown).map(Name::of),
+            );
+            if keys.len() - before < KEYS_WANTED / 4 {
+                scan.count = (2 * scan.count).min(COUNT_MAX);
+            }
+            scan.sent += 1;
+            if cursor == 0 {
+                return Ok(None);
+            }
+        }
+        Ok(Some(cursor))
+    }
+
+    /// The key `name`, with a part of its value.
     pub fn key(&self) -> Result<String, Problem> {
         let name = query::parameter(self.query, "name");
         let name = query::name_of(&name.ok_or_else(|| Problem::Request("Name a key.".into()))?);
@@ -142,11 +184,15 @@ impl<'r> Browser<'r> {
                 "This user has no permission to read this key.".into(),
             ));
         }
-        to_json(&value::read(&mut self.link(self.own.clone()), &name)?)
+        let part = Part {
+            from: query::parameter(self.query, "from"),
+            is_full: query::parameter(self.query, "full").is_some(),
+        };
+        to_json(&value::read(&mut self.link(self.own.clone(), KEY_TIME), &name, &part)?)
     }
 
-    fn link(&self, address: Address) -> Link<'_> {
-        Link::new(address, &self.access, self.db, self.viewer)
+    fn link(&self, address: Address, time: Duration) -> Link<'_> {
+        Link::new(address, &self.access, self.db, self.viewer, time)
     }
 
     /// The primary of each shard with its first slot, in the order of the slots.
@@ -171,7 +217,7 @@ impl<'r> Browser<'r> {
 impl Name {
     fn of(name: &[u8]) -> Name {
         let start = name.get(..NAME_BYTES_MAX).unwrap_or(name);
-        Name { name: printable(start), is_cut: start.len() < name.len() }
+        Name { name: printable(start), is_cut: start.len() < name.len(), is_exact: false }
     }
 }
 

@@ -50,10 +50,13 @@ pub fn start(host: Arc<dyn Host>) -> Result<(), String> {
 }
 
 async fn serve(site: Arc<Site>, mut listeners: Listeners) {
-    let mut connections = Connections::default();
+    let (mut connections, mut ticked) = (Connections::default(), Instant::now());
     loop {
         site.is_loopback_only.store(listeners.is_loopback_only, Ordering::Relaxed);
-        site.tick();
+        // On average, a standstill begins halfway between two ticks.
+        site.tick(
+            std::mem::replace(&mut ticked, Instant::now()).elapsed().saturating_sub(TICK / 2),
+        );
         let next_tick = Instant::now() + TICK;
         while Instant::now() < next_tick
             && let Ok(accepted) = timeout_at(next_tick, listeners.accept()).await

@@ -1,8 +1,8 @@
 //! The paths of the HTTP port and their responses. Nothing here changes the server.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -16,12 +16,15 @@ use crate::headers::parse_host;
 use crate::host::{Duty, Host, Proof};
 use crate::keys::{Browser, Problem};
 use crate::status::{self, Pools};
-use crate::timeline::Timeline;
+use crate::timeline::{Event, STANDSTILL_MS_MIN};
 use crate::{metrics, page};
 
 type Response = hyper::Response<Full<Bytes>>;
 
 const JSON: &str = "application/json";
+
+/// The page's own requests have this header. A challenge would open the browser's dialog, which cannot say why a login failed.
+const FROM_PAGE: &str = "x-requested-with";
 
 /// Requests of one kind that read the server at the same time. The others wait.
 const READERS_MAX: usize = 2;
@@ -49,7 +52,6 @@ pub struct Site {
     browsers: Arc<Semaphore>,
     surveys: Arc<Semaphore>,
     pools: Arc<Pools>,
-    timeline: Mutex<Timeline>,
 }
 
 impl Site {
@@ -64,23 +66,29 @@ impl Site {
             browsers,
             surveys,
             pools: Arc::default(),
-            timeline: Mutex::default(),
         }
     }
 
-    /// Keeps the timeline up to date and closes idle connections to other nodes. To be called several times a second.
-    pub fn tick(&self) {
-        self.timeline().observe(self.host.topology(), unix_time_ms());
+    /// Keeps the timeline up to date and closes idle connections to other nodes. To be called several times a second. This thread
+    /// waits for nothing, so a call that is `late` shows that the whole process has not run.
+    pub fn tick(&self, late: Duration) {
+        let late_ms = u64::try_from(late.as_millis()).unwrap_or(u64::MAX);
+        let (topology, now_ms) = (self.host.topology(), unix_time_ms());
+        self.host.update_timeline(&mut |timeline| {
+            if late_ms >= STANDSTILL_MS_MIN {
+                timeline.add(Event::standstill("The process of node", late_ms), now_ms);
+            }
+            timeline.observe(topology.clone(), now_ms);
+        });
         self.pools.expire();
-    }
-
-    fn timeline(&self) -> MutexGuard<'_, Timeline> {
-        self.timeline.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Answers a request. Its body is never read.
     pub async fn answer(&self, origin: &Origin, request: &Parts) -> Response {
         let mut response = self.route(origin, request).await.unwrap_or_else(refuse);
+        if request.headers.contains_key(FROM_PAGE) {
+            response.headers_mut().remove(header::WWW_AUTHENTICATE);
+        }
         for (name, value) in HEADERS {
             set(&mut response, HeaderName::from_static(name), value);
         }
@@ -111,6 +119,11 @@ impl Site {
                 Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
             });
         }
+        if let Some((content_type, content)) = page::file(path).filter(|_| is_for_page(request))
+            && access::admit_file(&*self.host, origin, &request.headers).is_ok()
+        {
+            return Ok(respond(StatusCode::OK, content_type, content.into()));
+        }
         let admitted = match access::admit(&*self.host, origin, &request.headers) {
             // Only a person's first visit is redirected. A scraper would go on sending its password in plain text.
             Err(Refusal::NeedsTls) if path == "/" => return redirect_to_tls(request),
@@ -134,12 +147,13 @@ impl Site {
             }
             "/api/status" | "/api/history" => {
                 let (pools, local) = (Arc::clone(&self.pools), origin.local.ip());
-                let (events, is_status) = (self.timeline().events(), path == "/api/status");
+                let is_status = path == "/api/status";
+                // The timeline must not lag behind the verdict beside it.
+                self.tick(Duration::ZERO);
                 let survey = move || {
-                    let request =
-                        status::Request { admitted, local, time_ms: unix_time_ms(), events };
+                    let request = status::Request { admitted, local, time_ms: unix_time_ms() };
                     let body = match is_status {
-                        true => status::read(&*host, &pools, request),
+                        true => status::read(&*host, &pools, &request),
                         false => status::charts::read(&*host, &pools, &request),
                     };
                     found(JSON, body)
@@ -193,6 +207,12 @@ impl Site {
     }
 }
 
+/// Whether a browser loads the page or one of its files. A script that asks for `/` still learns whether its login works.
+fn is_for_page(request: &Parts) -> bool {
+    let accepted = request.headers.get(header::ACCEPT).and_then(|it| it.to_str().ok());
+    request.uri.path() != "/" || accepted.is_some_and(|types| types.contains("text/html"))
+}
+
 fn unix_time_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -231,12 +251,16 @@ fn redirect_to_tls(request: &Parts) -> Result<Response, Refusal> {
 fn refuse(refusal: Refusal) -> Response {
     let reason = match refusal {
         Refusal::NeedsLogin => {
-            let reason =
-                "Log in as a user who may run INFO. With requirepass, the user is 'default'.";
-            let mut response = text(StatusCode::UNAUTHORIZED, reason);
-            let challenge = "Basic realm=\"Larder\", charset=\"UTF-8\"";
-            set(&mut response, header::WWW_AUTHENTICATE, challenge);
-            return response;
+            return challenge(
+                "Log in as a user who may run INFO. With requirepass, the user is 'default'.",
+            );
+        }
+        Refusal::WrongLogin => {
+            return challenge("The user name or the password is wrong, or the user is disabled.");
+        }
+        Refusal::NoLoginsYet => {
+            let reason = "This node cannot check logins until it has the cluster's settings.";
+            return text(StatusCode::SERVICE_UNAVAILABLE, reason);
         }
         Refusal::ProtectedMode => {
             "Larder is running in protected mode: no password is set, so connections from your address \
@@ -250,9 +274,18 @@ fn refuse(refusal: Refusal) -> Response {
             "Keys and values need a login with a password, because this port listens on other addresses than loopback. \
              Set requirepass, or log in as a user who has a password."
         }
-        Refusal::NeedsRight(command) => &format!("This user has no permission to run {command}."),
+        Refusal::NeedsRight(command) => &format!(
+            "This user has no permission to run {command}. Add the rule +{}, or use another login.",
+            command.to_lowercase()
+        ),
     };
     text(StatusCode::FORBIDDEN, reason)
+}
+
+fn challenge(reason: &str) -> Response {
+    let mut response = text(StatusCode::UNAUTHORIZED, reason);
+    set(&mut response, header::WWW_AUTHENTICATE, "Basic realm=\"Larder\", charset=\"UTF-8\"");
+    response
 }
 
 fn text(status: StatusCode, line: &str) -> Response {

@@ -10,22 +10,29 @@ mod prefixes;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use larder_admin::keys::printable;
 use larder_admin::{Access, Address, Pool, Survey, Value};
 use larder_cluster::NodeId;
 use serde::Serialize;
 
+use self::charts::Point;
 use self::details::{Details, QUESTIONS};
 pub(crate) use self::pools::Pools;
 use self::prefixes::Prefixes;
 use crate::access::Admitted;
 use crate::host::{Host, Proof, Viewer};
-use crate::timeline::Event;
+use crate::timeline::merging::{self, Merged};
+
+/// The page sends neither command, but shows what they would show only to a viewer who may.
+const FURTHER_RIGHTS: [&[&str]; 2] = [charts::LATENCIES, &["CLIENT", "LIST"]];
 
 #[derive(Serialize)]
 struct Status<'s> {
     time_ms: u64,
     /// The node that answers.
     node: &'s str,
+    /// The viewer.
+    user: String,
     /// The same as `larder cluster status --json` prints.
     survey: &'s Survey,
     /// Whether the survey covers the whole cluster, so that its verdict means something.
@@ -36,7 +43,9 @@ struct Status<'s> {
     denied: Vec<String>,
     details: BTreeMap<String, Details>,
     prefixes: Option<Prefixes>,
-    events: Vec<Event>,
+    events: Vec<Merged>,
+    /// The end of the charts.
+    points: Vec<Point>,
 }
 
 /// One request for the status.
@@ -45,18 +54,17 @@ pub(crate) struct Request {
     /// The address at which the request arrived. The client port listens there, too.
     pub local: IpAddr,
     pub time_ms: u64,
-    pub events: Vec<Event>,
 }
 
 /// The status as JSON. It blocks while other nodes answer.
-pub(crate) fn read(host: &dyn Host, pools: &Pools, request: Request) -> Option<String> {
+pub(crate) fn read(host: &dyn Host, pools: &Pools, request: &Request) -> Option<String> {
     let viewer = &*request.admitted.viewer;
     let own = local::survey(host, viewer, request.local)?;
     let has_verdict =
         !own.layout.is_standalone || own.info(own.seed)?.text("cluster_enabled") != "1";
     let mut others = BTreeMap::new();
     let surveyed = match has_verdict && !local::is_alone(&own) {
-        true => survey_all(host, pools, &request, &mut others).map(Some),
+        true => survey_all(host, pools, request, &mut others).map(Some),
         false if has_verdict => Ok(None),
         false => Err("this node is starting, or this user may not run CLUSTER NODES".to_owned()),
     };
@@ -69,17 +77,24 @@ pub(crate) fn read(host: &dyn Host, pools: &Pools, request: Request) -> Option<S
         Some((id.to_string(), Details::new(survey.info(*id)?, &answer.replies, host, viewer)))
     });
     let samples = others.iter().filter_map(|(id, answer)| Some((*id, answer.samples.as_ref()?)));
-    let denied = QUESTIONS.iter().filter(|question| !viewer.may_run(question));
+    let denied = QUESTIONS.iter().chain(&FURTHER_RIGHTS).filter(|words| !viewer.may_run(words));
+    let pasts = || others.iter().map(|(id, answer)| (*id, details::info_reply(&answer.replies)));
+    let name = |id| Some(survey.layout.node(id)?.address.to_string());
+    let timelines = pasts().filter_map(|(id, text)| Some((name(id)?, text)));
+    let mut events = merging::merge(timelines, viewer.sight());
+    events.retain(|event| has_verdict || !event.is_of_cluster());
     let status = Status {
         time_ms: request.time_ms,
         node: survey.seed.as_str(),
+        user: printable(viewer.name()),
         survey: &survey,
         has_verdict,
         notice,
         denied: denied.map(|question| details::command_name(question)).collect(),
         details: details.collect(),
         prefixes: Prefixes::new(&survey, &samples.collect::<Vec<_>>(), viewer),
-        events: if has_verdict { request.events } else { Vec::new() },
+        events,
+        points: charts::recent(&survey, pasts(), request),
     };
     serde_json::to_string(&status).ok()
 }
@@ -131,7 +146,7 @@ fn survey_all(
 ) -> Result<Survey, String> {
     let viewer = &request.admitted.viewer;
     let (seed, access) = login_for_peers(host, &request.admitted, request.local)?;
-    pools.with(access, |pool| {
+    pools.with(access, &**viewer, |pool| {
         pool.ask_for_migrations(viewer.may_run(&["CLUSTER", "GETSLOTMIGRATIONS"]));
         let mut survey = pool.survey(&seed).map_err(|error| error.to_string())?;
         // The survey starts from another node while this one does not answer clients.
@@ -158,10 +173,9 @@ fn ask_others(pool: &mut Pool, survey: &Survey, viewer: &dyn Viewer) -> Vec<(Nod
         let info = nodes.get(number);
         let mut replies = Replies::default();
         for ((question, reply), is_allowed) in QUESTIONS.iter().zip(&mut replies).zip(allowed) {
-            // An unknown command would show in the node's error counts on every refresh.
-            if is_allowed && info.is_none_or(|(_, info)| details::is_known(question, info)) {
-                *reply =
-                    connection.pipeline(&[question.to_vec()])?.pop().filter(|it| !it.is_error());
+            let words = info.and_then(|(_, info)| details::as_known(question, info));
+            if let Some(words) = words.filter(|_| is_allowed) {
+                *reply = connection.pipeline(&[words])?.pop().filter(|it| !it.is_error());
             }
         }
         let key_stats = details::key_stats_reply(&replies);

@@ -1,223 +1,282 @@
-//! Failovers, slot moves and failures as this node saw them. Events are the differences between two observations.
+//! What has happened, as one node saw it. An event is one line of text: in the reply to `INFO timeline`, and in the file that outlives a
+//! restart. No event holds a password, a rule, an option's value, a tag, a pattern or the name of a key.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+mod changes;
+pub(crate) mod merging;
 
-use larder_base::Slot;
-use larder_cluster::layout::{Address, ranges_text};
-use larder_cluster::routing::{ClusterState, RoutingNode, RoutingTable};
+use std::collections::VecDeque;
+
+use larder_admin::keys::printable;
 use larder_cluster::{NodeId, SlotSet};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-/// Older events are forgotten.
-const EVENTS_MAX: usize = 200;
-/// Moves between the same nodes are one event while they follow each other within this time.
-const SAME_MOVE_MS: u64 = 60_000;
+pub use self::changes::Topology;
+use crate::lines;
 
-/// Who serves what, at one moment.
-#[derive(Clone, Debug)]
-pub enum Topology {
-    /// The routing table of a cluster node.
-    Cluster(Arc<RoutingTable>),
-    /// The links of a server that is not in cluster mode.
-    Standalone {
-        /// Its primary, and whether it is in sync with it.
-        primary: Option<(Address, bool)>,
-        /// The replicas that are in sync with it.
-        replicas: Vec<Address>,
-    },
-}
+/// Begins the name of each line.
+pub(crate) const LINE: &str = "event_";
+/// A shorter standstill is no event.
+pub const STANDSTILL_MS_MIN: u64 = 1000;
+/// Each kind keeps so many events, so that a flood of flushes pushes no failover out.
+const KIND_EVENTS_MAX: usize = 50;
+/// A client's equal commands are one event while they follow each other within this time.
+const REPEAT_MS: u64 = 5000;
+const NAME_BYTES_MAX: usize = 64;
 
 /// One line of the timeline.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
 pub struct Event {
     time_ms: u64,
+    /// The time of its last repetition.
+    last_ms: u64,
     kind: Kind,
+    /// `{node}` stands for the node that recorded it, and `{user}` for `subject`.
     text: String,
+    /// What has changed in the cluster, and its new state. All nodes record such an event, each when it learns of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fact: Option<(String, String)>,
+    /// The user that was changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subject: Option<String>,
+    /// The keys that it has removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keys: Option<u64>,
+    repeats: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<Cause>,
+    /// It began so long before it was recorded.
+    #[serde(skip)]
+    lasted_ms: u64,
     /// The source, the target and all slots of a move so far.
     #[serde(skip)]
-    moved: Option<(NodeId, NodeId, SlotSet)>,
+    moved: Option<(NodeId, NodeId, Box<SlotSet>)>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+/// What an event is about.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Kind {
+pub enum Kind {
+    /// A replica became a primary, or the reverse.
     Failover,
+    /// Slots went to another shard.
     Move,
+    /// A node, a link or the cluster stopped working.
     Failure,
+    /// It works again.
     Recovery,
+    /// Another change of the cluster's shape.
+    #[default]
     Change,
+    /// A node started.
+    Start,
+    /// It started, and its last run had no [`Kind::Stop`].
+    Crash,
+    /// It was shut down.
+    Stop,
+    /// Its process or one of its workers did not run for a while.
+    Standstill,
+    /// A database lost all its keys.
+    Flush,
+    /// CACHE.INVALIDATE deleted many keys.
+    Invalidation,
+    /// A user was changed.
+    Users,
+    /// An option was changed.
+    Options,
 }
 
-/// The events since the start of this node, newest first.
+/// The client behind an event. Parts that the viewer may not see are `None`.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Cause {
+    user: Option<String>,
+    address: Option<String>,
+    name: Option<String>,
+}
+
+/// The names that a viewer may list.
+#[derive(Clone, Copy)]
+pub struct Sight {
+    /// Those of users.
+    pub users: bool,
+    /// The addresses and names of clients.
+    pub clients: bool,
+}
+
+impl Cause {
+    /// A client with its user, address and name.
+    #[must_use]
+    pub fn new(user: &[u8], address: String, name: &[u8]) -> Cause {
+        let name = (!name.is_empty()).then(|| short(name));
+        Cause { user: Some(short(user)), address: Some(address), name }
+    }
+
+    /// The same for all connections of one program.
+    fn program(&self) -> [Option<&str>; 3] {
+        let host = self.address.as_deref().map(|it| it.rsplit_once(':').map_or(it, |it| it.0));
+        [self.user.as_deref(), host, self.name.as_deref()]
+    }
+}
+
+fn short(name: &[u8]) -> String {
+    printable(name.get(..NAME_BYTES_MAX).unwrap_or(name))
+}
+
+impl Event {
+    /// An event with this sentence.
+    #[must_use]
+    pub fn new(kind: Kind, text: String) -> Event {
+        Event { kind, text, ..Event::default() }
+    }
+
+    /// The flush of one database, or of all.
+    #[must_use]
+    pub fn flush(db: Option<u8>, keys: u64) -> Event {
+        let which = db.map_or("All databases were".to_owned(), |db| format!("Database {db} was"));
+        Event { keys: Some(keys), ..Event::new(Kind::Flush, format!("{which} flushed.")) }
+    }
+
+    /// An invalidation that has deleted so many keys.
+    #[must_use]
+    pub fn invalidation(db: u8, keys: u64) -> Event {
+        let text = format!("CACHE.INVALIDATE ran in database {db}.");
+        Event { keys: Some(keys), ..Event::new(Kind::Invalidation, text) }
+    }
+
+    /// A change of a user. `what` is the predicate of its sentence.
+    #[must_use]
+    pub fn user(what: &str, name: &[u8]) -> Event {
+        Event { subject: Some(short(name)), ..Event::new(Kind::Users, format!("{{user}} {what}.")) }
+    }
+
+    /// A change of an option.
+    #[must_use]
+    pub fn option(name: &'static str, what: &str) -> Event {
+        Event::new(Kind::Options, format!("The option {name} {what}."))
+    }
+
+    /// A standstill that has just ended. `part` precedes the node's name.
+    #[must_use]
+    pub fn standstill(part: &str, lasted_ms: u64) -> Event {
+        let seconds = lasted_ms as f64 / 1000.0;
+        let text = format!("{part} {{node}} did not run for about {seconds:.1} s.");
+        Event { lasted_ms, ..Event::new(Kind::Standstill, text) }
+    }
+
+    /// The same event with its client.
+    #[must_use]
+    pub fn by(self, cause: Cause) -> Event {
+        Event { cause: Some(cause), ..self }
+    }
+
+    fn as_seen(mut self, sight: Sight) -> Event {
+        self.subject.take_if(|_| !sight.users);
+        if let Some(Cause { user, address, name }) = &mut self.cause {
+            user.take_if(|_| !sight.users);
+            address.take_if(|_| !sight.clients);
+            name.take_if(|_| !sight.clients);
+        }
+        self
+    }
+
+    /// Whether the same client has sent the same command as for an earlier event, and soon after it.
+    fn goes_on(&self, earlier: &Event) -> bool {
+        let is_same = |(a, b): (&Cause, &Cause)| a.program() == b.program();
+        (&self.text, &self.subject) == (&earlier.text, &earlier.subject)
+            && self.time_ms <= earlier.last_ms.saturating_add(REPEAT_MS)
+            && self.cause.as_ref().zip(earlier.cause.as_ref()).is_some_and(is_same)
+    }
+
+    fn absorb(&mut self, later: &Event) {
+        self.last_ms = self.last_ms.max(later.last_ms);
+        self.keys = self.keys.zip(later.keys).map(|(a, b)| a.saturating_add(b));
+    }
+}
+
+/// One node's events, the oldest first.
 #[derive(Default)]
 pub struct Timeline {
-    last: Option<Topology>,
     events: VecDeque<Event>,
-    time_ms: u64,
+    last: Option<Topology>,
+    /// It has changed since the server last stored it.
+    pub is_unsaved: bool,
 }
 
 impl Timeline {
-    /// All events, newest first.
-    pub fn events(&self) -> Vec<Event> {
-        self.events.iter().cloned().collect()
-    }
-
-    /// Records what has changed since the last observation.
-    pub fn observe(&mut self, topology: Topology, time_ms: u64) {
-        self.time_ms = time_ms;
-        match (self.last.replace(topology.clone()), topology) {
-            (None, _) => self.add(Kind::Change, "This node started.".to_owned()),
-            // The table of a node that has not read nodes.conf yet is empty.
-            (Some(Topology::Cluster(old)), Topology::Cluster(new)) => {
-                if !Arc::ptr_eq(&old, &new) && !old.nodes.is_empty() {
-                    self.compare_tables(&old, &new);
-                }
+    /// Records an event at this Unix time.
+    pub fn add(&mut self, mut event: Event, now_ms: u64) {
+        (event.time_ms, event.last_ms) = (now_ms.saturating_sub(event.lasted_ms), now_ms);
+        self.is_unsaved = true;
+        match self.events.iter_mut().rev().find(|earlier| event.goes_on(earlier)) {
+            Some(earlier) => {
+                earlier.absorb(&event);
+                earlier.repeats = earlier.repeats.saturating_add(1);
             }
-            (
-                Some(Topology::Standalone { primary: old, replicas: before }),
-                Topology::Standalone { primary: new, replicas: after },
-            ) => {
-                self.compare_primaries(old, new);
-                for replica in before.iter().filter(|replica| !after.contains(replica)) {
-                    self.add(Kind::Failure, format!("Replica {replica} disconnected."));
-                }
-                for replica in after.iter().filter(|replica| !before.contains(replica)) {
-                    self.add(Kind::Recovery, format!("Replica {replica} is in sync."));
-                }
-            }
-            (Some(_), _) => unreachable!("cluster mode cannot change while a server runs"),
+            None => self.push(event),
         }
-    }
-
-    fn add(&mut self, kind: Kind, text: String) {
-        self.push(Event { time_ms: self.time_ms, kind, text, moved: None });
     }
 
     fn push(&mut self, event: Event) {
-        self.events.push_front(event);
-        self.events.truncate(EVENTS_MAX);
+        let is_alike = |other: &Event| other.kind == event.kind;
+        if self.events.iter().filter(|it| is_alike(it)).count() >= KIND_EVENTS_MAX
+            && let Some(oldest) = self.events.iter().position(is_alike)
+        {
+            self.events.remove(oldest);
+        }
+        self.events.push_back(event);
     }
 
-    fn compare_primaries(&mut self, old: Option<(Address, bool)>, new: Option<(Address, bool)>) {
-        let (kind, text) = match (old, new) {
-            (old, new) if old == new => return,
-            (_, None) => (Kind::Failover, "This server became a primary.".to_owned()),
-            (Some((old, _)), Some((new, true))) if old == new => {
-                (Kind::Recovery, format!("This replica is in sync with {new}."))
+    /// Puts the events of earlier runs, and the start of this one, before those that there are.
+    pub fn restore(&mut self, text: &str, started_ms: u64) {
+        let own = std::mem::take(&mut self.events);
+        lines::read(LINE, text).for_each(|event| self.push(event));
+        let is_of_run =
+            |event: &&Event| matches!(event.kind, Kind::Start | Kind::Crash | Kind::Stop);
+        let (kind, more) = match self.events.iter().rfind(is_of_run) {
+            Some(last) if last.kind != Kind::Stop => {
+                (Kind::Crash, " Its last run had no shutdown, as after a crash or a kill.")
             }
-            (Some((old, _)), Some((new, false))) if old == new => {
-                (Kind::Failure, format!("The link to the primary {new} broke."))
-            }
-            (_, Some((new, _))) => {
-                (Kind::Failover, format!("This server became a replica of {new}."))
-            }
+            _ => (Kind::Start, ""),
         };
-        self.add(kind, text);
+        self.add(Event::new(kind, format!("Node {{node}} started.{more}")), started_ms);
+        own.into_iter().for_each(|event| self.push(event));
     }
 
-    /// Changes that fall into one observation are recorded in the order in which they cause each other.
-    fn compare_tables(&mut self, old: &RoutingTable, new: &RoutingTable) {
-        for node in &new.nodes {
-            let (kind, what) = match old.node(node.id).map(|before| before.is_failed) {
-                None => (Kind::Change, "joined the cluster"),
-                Some(false) if node.is_failed => (Kind::Failure, "failed"),
-                Some(true) if !node.is_failed => (Kind::Recovery, "is back"),
-                Some(_) => continue,
-            };
-            self.add(kind, format!("Node {} {what}.", name(node)));
-        }
-        if old.state == ClusterState::Ok && new.state != ClusterState::Ok {
-            self.add(Kind::Failure, "This node sees the cluster as down.".to_owned());
-        }
-        self.compare_owners(old, new);
-        for node in &old.nodes {
-            let what = match new.node(node.id) {
-                None => "left the cluster",
-                Some(after) if after.is_replica && !node.is_replica => "became a replica",
-                Some(_) => continue,
-            };
-            self.add(Kind::Change, format!("Node {} {what}.", name(node)));
-        }
-        if old.state != ClusterState::Ok && new.state == ClusterState::Ok {
-            self.add(Kind::Recovery, "This node sees the cluster as up.".to_owned());
-        }
+    /// All lines as a viewer may see them, each ended as in INFO.
+    #[must_use]
+    pub fn text(&self, sight: Sight) -> String {
+        lines::write(LINE, self.events.iter().map(|event| event.clone().as_seen(sight)))
     }
-
-    fn compare_owners(&mut self, old: &RoutingTable, new: &RoutingTable) {
-        let mut changes: BTreeMap<_, SlotSet> = BTreeMap::new();
-        for slot in (0..).map_while(Slot::new) {
-            let [from, to] = [old, new].map(|table| table.owner(slot).map(|owner| owner.id));
-            if from != to {
-                changes.entry((from, to)).or_default().insert(slot);
-            }
-        }
-        for ((from, to), slots) in changes {
-            let was_replica = to.and_then(|id| old.node(id)).is_some_and(|node| node.is_replica);
-            let which = slots_text(&slots);
-            match (from.and_then(|id| old.node(id)), to.and_then(|id| new.node(id))) {
-                (from, Some(to)) if was_replica => {
-                    let from = from.map(|from| format!(" from {}", name(from))).unwrap_or_default();
-                    self.add(Kind::Failover, format!("{} took over {which}{from}.", name(to)));
-                }
-                (Some(from), Some(to)) => self.add_move(from, to, slots),
-                (None, Some(to)) => {
-                    self.add(Kind::Change, format!("Node {} got {which}.", name(to)))
-                }
-                (_, None) => self.add(Kind::Failure, format!("No node owns {which} any more.")),
-            }
-        }
-    }
-
-    fn add_move(&mut self, from: &RoutingNode, to: &RoutingNode, mut slots: SlotSet) {
-        let continued = self.events.iter().position(|event| {
-            self.time_ms.saturating_sub(event.time_ms) <= SAME_MOVE_MS
-                && event.moved.as_ref().is_some_and(|(a, b, _)| (*a, *b) == (from.id, to.id))
-        });
-        if let Some((_, _, earlier)) = continued.and_then(|at| self.events.remove(at)?.moved) {
-            slots = slots.union(&earlier);
-        }
-        let text = format!("{} handed {} to {}.", name(from), slots_text(&slots), name(to));
-        let moved = Some((from.id, to.id, slots));
-        self.push(Event { time_ms: self.time_ms, kind: Kind::Move, text, moved });
-    }
-}
-
-/// A node that has met no other does not know its own address.
-fn name(node: &RoutingNode) -> String {
-    let address = Address::new(&node.host, node.ports.choose(false));
-    if address.is_known() { address.to_string() } else { format!("{:.8}", node.id.as_str()) }
-}
-
-fn slots_text(slots: &SlotSet) -> String {
-    format!("{} {}", if slots.len() == 1 { "slot" } else { "slots" }, ranges_text(slots))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const ALL: Sight = Sight { users: true, clients: true };
+
     #[test]
-    fn the_links_of_a_standalone_server_are_recorded_and_old_events_forgotten() {
-        let address = || Address::new("a", 1);
-        let replica_of = |is_up: Option<bool>| Topology::Standalone {
-            primary: is_up.map(|is_up| (address(), is_up)),
-            replicas: Vec::new(),
-        };
+    fn a_flood_of_flushes_is_bounded_and_leaves_the_failover() {
         let mut timeline = Timeline::default();
-        for link in [None, None, Some(false), Some(true), Some(true), Some(false), None] {
-            timeline.observe(replica_of(link), 0);
+        timeline.add(Event::new(Kind::Failover, String::new()), 0);
+        for turn in 0..500 {
+            let cause = Cause::new(b"app", format!("10.0.0.9:{turn}"), b"cron");
+            timeline.add(Event::flush(None, 10).by(cause), turn / 5 * 60_000 + turn % 5);
         }
-        let kinds: Vec<Kind> = timeline.events.iter().rev().map(|event| event.kind).collect();
-        assert_eq!(
-            kinds,
-            [Kind::Change, Kind::Failover, Kind::Recovery, Kind::Failure, Kind::Failover]
-        );
-        for round in 0..=EVENTS_MAX {
-            let replicas = vec![address(); 1 - round % 2];
-            timeline.observe(Topology::Standalone { primary: None, replicas }, 0);
-        }
-        assert_eq!(timeline.events.len(), EVENTS_MAX);
-        assert_eq!(timeline.events[0].text, "Replica a:1 is in sync.");
+        assert_eq!((timeline.events.len(), timeline.events[0].kind), (51, Kind::Failover));
+        assert_eq!((timeline.events[50].keys, timeline.events[50].repeats), (Some(50), 4));
+    }
+
+    #[test]
+    fn a_run_without_a_shutdown_is_reported_by_the_next_one() {
+        let restart = |old: &Timeline| {
+            let mut new = Timeline::default();
+            new.restore(&old.text(ALL), 1);
+            new
+        };
+        let mut second = restart(&restart(&Timeline::default()));
+        second.add(Event::new(Kind::Stop, String::new()), 2);
+        let kinds: Vec<Kind> = restart(&second).events.iter().map(|event| event.kind).collect();
+        assert_eq!(kinds, [Kind::Start, Kind::Crash, Kind::Stop, Kind::Start]);
     }
 }

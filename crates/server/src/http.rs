@@ -17,6 +17,7 @@ use larder_cluster::layout::Address;
 use larder_cluster::replication::Stage;
 use larder_commands::Flags;
 use larder_commands::rules::Replay;
+use larder_http::timeline::Timeline;
 use larder_http::{Duty, Host, Login, Policy, Topology, Viewer};
 use larder_net::TlsConfig;
 
@@ -88,6 +89,14 @@ impl Host for HttpHost {
 
     fn log_in(&self, login: &Login<'_>) -> Option<Box<dyn Viewer>> {
         Some(Box::new(viewer::log_in(&self.0, login)?))
+    }
+
+    fn checks_logins(&self) -> bool {
+        self.0.held_settings().check_login().is_ok()
+    }
+
+    fn update_timeline(&self, update: &mut dyn FnMut(&mut Timeline)) {
+        update(&mut self.0.timeline.lock());
     }
 
     fn readiness(&self, duty: Duty<'_>) -> Result<(), &'static str> {

@@ -14,6 +14,7 @@ mod hosts;
 mod kept_keys;
 pub mod leaving;
 pub mod liveness;
+pub mod masks;
 mod memory_accounts;
 pub mod password_file;
 pub mod protected_mode;
@@ -34,6 +35,7 @@ use larder_cluster::layout::{Work, WorkKind};
 use larder_cluster::replication::Offset;
 use larder_engine::registry::Registry;
 use larder_engine::restrictions::Restriction;
+use larder_http::timeline::{Event, Timeline};
 use larder_store::Settings;
 use parking_lot::Mutex;
 
@@ -57,6 +59,7 @@ use crate::regions::host::RegionLinks;
 use crate::replication::Replication;
 use crate::search::Indexes;
 use crate::system::clock::now;
+use crate::telemetry::busy_clients::BusyClients;
 use crate::telemetry::commandlog::CommandLog;
 use crate::telemetry::reports::Reports;
 use crate::tier::Tier;
@@ -112,6 +115,12 @@ pub struct Server {
     pub reports: Reports,
     /// The last hour of the status page's charts. It stays empty without an HTTP port.
     pub history: Mutex<larder_http::history::History>,
+    /// What the counters of the charts were at the last CONFIG RESETSTAT.
+    pub counted_before_reset: Mutex<larder_http::history::Sample>,
+    /// What has happened to this node and its cluster.
+    pub timeline: Mutex<Timeline>,
+    /// The clients with most connections and bandwidth. It stays empty without an HTTP port.
+    pub busy_clients: BusyClients,
     /// Errors answered, by code word.
     pub errors: Mutex<std::collections::BTreeMap<String, u64>>,
     /// The pause that CLIENT PAUSE began, if there is one.
@@ -166,6 +175,9 @@ impl Server {
             logs: [const { CommandLog::new(-1, 0) }; 3],
             reports: Reports::default(),
             history: Mutex::default(),
+            counted_before_reset: Mutex::default(),
+            timeline: Mutex::default(),
+            busy_clients: BusyClients::default(),
             errors: Mutex::default(),
             pause: Mutex::new(None),
             shutdown: Shutdown::default(),
@@ -308,6 +320,11 @@ impl Server {
     pub fn stops_writes(&self) -> bool {
         let config = self.node.config();
         config.stop_writes_on_bgsave_error && !config.save.is_empty()
+    }
+
+    /// Adds an event of this moment to the timeline.
+    pub fn note_event(&self, event: Event) {
+        self.timeline.lock().add(event, now().0.unsigned_abs());
     }
 
     /// Counts an error reply by its code word.

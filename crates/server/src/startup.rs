@@ -359,6 +359,10 @@ fn keep_running(
             save::tick(&**server);
             data_folder::tick(&**server);
             server.node.key_stats.tick(crate::system::clock::Instant::now());
+            server.busy_clients.tick(crate::system::clock::now());
+            if server.replication.kept.load(Ordering::Acquire) {
+                server.node.keep_backlog(&server.node.config());
+            }
             server.node.certificates.look(&server.node.config(), &server.listeners);
         }
         if let Err(error) = features.start_used(server)
@@ -380,7 +384,7 @@ fn keep_running(
         server.node.engine.keyspace.tags().free_retired();
         server.sample_applier_rates();
         if let Some(charts) = &mut charts {
-            charts.tick(server);
+            charts.tick();
         }
         shutdown::sleep(server, ROUND);
         if server.node.stopping.load(Ordering::Acquire) {

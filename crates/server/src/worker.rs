@@ -72,6 +72,7 @@ use crate::server::client_limits::Limits;
 use crate::server::leaving::{Reason, forget};
 use crate::system::clock::{self, Instant, Ticks, now};
 use crate::system::io_uring;
+use crate::telemetry::busy_clients::Tally;
 use crate::telemetry::stats::CommandStats;
 use crate::working_memory::charge::Charge;
 use sweeping::Sweeper;
@@ -144,6 +145,8 @@ pub struct Worker {
     batch: Batch,
     sweeper: Sweeper,
     beaten: Instant,
+    /// Present while the node has an HTTP port.
+    busy_clients: Option<Tally>,
     spare_out: Vec<Vec<u8>>,
     idling: idling::Idling,
     /// When this turn began.
@@ -191,6 +194,7 @@ impl Worker {
             // The other workers may never get a connection.
             batch: if number == 0 { Batch::with_room() } else { Batch::empty() },
             beaten: Instant::now(),
+            busy_clients: None,
             spare_out: Vec::new(),
             idling: idling::Idling::default(),
             begun: Ticks::now(),
@@ -655,6 +659,9 @@ impl Worker {
         let mut client = state.remove(token)?;
         if !client.session.is_gone() && !client.connection.is_node_stream() {
             self.server.reports.note_left(self.number);
+        }
+        if let Some(tally) = &mut self.busy_clients {
+            tally.count(&mut client.session, false);
         }
         client.connection.deregister(&self.reactor);
         if let Some(Multiplexed::Trunk(trunk)) = &client.connection.multiplexed {

@@ -215,11 +215,7 @@ impl Sources {
             return Err(refusal);
         }
         let unreadable_keys = whole(tally.unreadable);
-        // Larder's figure includes the tables of an empty server, which would look like missed keys in a small cache.
-        let dataset = sources.iter().map(|Source { info, .. }| {
-            let empty = info.number("used_memory_startup").unwrap_or(0);
-            Some(info.number("used_memory_dataset")?.saturating_sub(empty) + info.cold_bytes())
-        });
+        let dataset = sources.iter().map(|source| source.info.dataset_bytes());
         let is_whole = request.db.is_none() && unreadable_keys == 0;
         Ok(Census {
             exact: size >= keys,

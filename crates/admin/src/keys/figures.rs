@@ -30,6 +30,7 @@ pub enum Event {
 pub(super) struct Figures {
     /// The keys and events that were really seen.
     pub samples: u64,
+    pub sampled_keys: u64,
     pub keys: Estimate,
     pub bytes: Estimate,
     pub keys_without_ttl: f64,
@@ -58,6 +59,11 @@ impl Estimate {
         self.variance += other.variance;
     }
 
+    /// Whether each of its keys stands only for itself.
+    pub fn is_exact(self) -> bool {
+        self.variance == 0.0
+    }
+
     /// Half the width of the 95 % confidence interval of this part's share in `whole`.
     pub fn margin_in(self, whole: Estimate) -> f64 {
         let share = ratio(self.total, whole.total);
@@ -77,6 +83,7 @@ impl Figures {
         let class = key.idle_seconds.map(|idle| IDLE_BOUNDS.partition_point(|it| *it <= idle));
         Figures {
             samples: 1,
+            sampled_keys: 1,
             keys: Estimate::of(1.0, weight),
             bytes: Estimate::of(key.bytes as f64, weight),
             keys_without_ttl: if key.has_ttl { 0.0 } else { weight },
@@ -96,6 +103,7 @@ impl Figures {
 
     pub fn add(&mut self, other: &Figures) {
         self.samples += other.samples;
+        self.sampled_keys += other.sampled_keys;
         self.keys.add(other.keys);
         self.bytes.add(other.bytes);
         self.keys_without_ttl += other.keys_without_ttl;

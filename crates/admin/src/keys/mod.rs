@@ -16,7 +16,7 @@ mod unevictable;
 
 pub use census::{Census, Extent, Progress, Request};
 pub use figures::{Event, IDLE_BOUNDS, Measured};
-pub use pattern::{DEPTH_MAX, printable};
+pub use pattern::{DEPTH_MAX, belongs_to, plain_prefixes, printable};
 pub(crate) use rows::whole;
-pub use rows::{Breakdown, Row};
+pub use rows::{Breakdown, Row, is_unexplained};
 pub use tree::Tree;

@@ -41,6 +41,34 @@ pub fn wildcard(segment: &str, is_last: bool) -> String {
     }
 }
 
+/// The prefixes of a name that end with a separator and contain no ID, the shortest first.
+pub fn plain_prefixes(name: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let (mut segments, mut end) = (segments(name), 0);
+    segments.pop();
+    segments.into_iter().map_while(move |segment| {
+        end += segment.len();
+        name.get(..end).filter(|prefix| prefix.ends_with(segment.as_bytes()))
+    })
+}
+
+/// Whether a key is counted in the row with this [`prefix`](super::Row::prefix) and these [`beside`](super::Row::beside).
+#[must_use]
+pub fn belongs_to(name: &[u8], prefix: &str, beside: &[String]) -> bool {
+    let (segments, mut rest) = (segments(name), prefix);
+    for (at, segment) in segments.iter().enumerate() {
+        let is_last = at + 1 == segments.len();
+        let after = |part: &str| rest.strip_prefix(part).filter(|it| !is_last || it.is_empty());
+        let own_row = format!("{}{segment}", prefix.strip_suffix(rest).unwrap_or_default());
+        let folded = || after(&wildcard(segment, is_last)).filter(|_| !beside.contains(&own_row));
+        match after(segment).or_else(folded) {
+            Some("") => return true,
+            Some(more) => rest = more,
+            None => return false,
+        }
+    }
+    false
+}
+
 fn without_ids(segment: &[u8]) -> String {
     let (mut rest, separator) = match segment.split_last() {
         Some((last, body)) if SEPARATORS.contains(last) => (body, Some(char::from(*last))),
@@ -144,16 +172,31 @@ fn push_literal(text: &mut String, bytes: &[u8]) {
     }
 }
 
+/// Whether a character that is invisible alone shapes the one before it, as the vowels of Hindi and the parts of an emoji do.
+fn joins(last: char, letter: char) -> bool {
+    // Within a string, only combining marks lose their escape.
+    let is_mark = || String::from_iter([last, letter]).escape_debug().last() == Some(letter);
+    match last.is_ascii() {
+        true => last.is_ascii_alphabetic() && ('\u{300}'..='\u{33f}').contains(&letter),
+        false => matches!(letter, '\u{200c}' | '\u{200d}') || (!letter.is_ascii() && is_mark()),
+    }
+}
+
 /// Any bytes as text that shows all of them. Control characters and those that reorder or hide text are escaped.
 #[must_use]
 pub fn printable(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
+        let mut last = None;
         for letter in chunk.valid().chars() {
-            match letter {
-                '"' | '\'' => text.push(letter),
-                _ => text.extend(letter.escape_debug()),
+            let is_plain = matches!(letter, '"' | '\'')
+                || letter.escape_debug().len() == 1
+                || last.is_some_and(|last| joins(last, letter));
+            match is_plain {
+                true => text.push(letter),
+                false => text.extend(letter.escape_debug()),
             }
+            last = is_plain.then_some(letter);
         }
         for byte in chunk.invalid() {
             // Writing to a string cannot fail.

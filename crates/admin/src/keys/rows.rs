@@ -7,6 +7,7 @@ use serde::Serialize;
 use larder_base::sort::CompactSort;
 
 use super::figures::{Figures, IDLE_BOUNDS, ratio};
+use super::pattern::wildcard;
 use super::tree::{Node, SIBLINGS_MAX, Tree};
 
 /// A prefix with a smaller share in the whole is shown without its children.
@@ -16,6 +17,17 @@ const OUTSTANDING_SHARE: f64 = 0.05;
 /// It also stays apart with a much smaller share, if it was seen too often to be an ID.
 const RECURRING_SHARE: f64 = 0.002;
 const RECURRING_SAMPLES: u64 = 20;
+
+/// A sample may have missed large keys if it explains less than this share of the data, and the gap is large.
+const EXPLAINED_SHARE_MIN: f64 = 0.7;
+const GAP_BYTES_MIN: u64 = 16 << 20;
+
+/// Whether the servers hold clearly more data than a sample suggests.
+#[must_use]
+pub fn is_unexplained(estimated_bytes: u64, data_bytes: u64) -> bool {
+    (estimated_bytes as f64) < data_bytes as f64 * EXPLAINED_SHARE_MIN
+        && data_bytes - estimated_bytes > GAP_BYTES_MIN
+}
 
 /// The result for a whole cache.
 #[derive(Debug, Serialize)]
@@ -31,12 +43,19 @@ pub struct Breakdown {
 pub struct Row {
     /// The prefix as printable text, in which `*` stands for an ID or for rare names.
     pub prefix: String,
+    /// The prefixes of other rows that a `*` of this one does not stand for.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub beside: Vec<String>,
     /// The database; `None` for the total.
     pub db: Option<u32>,
     /// The number of rows above it in the tree.
     pub depth: usize,
     /// The number of keys.
     pub keys: u64,
+    /// How many of them were measured.
+    pub sampled_keys: u64,
+    /// Whether each of those stands only for itself.
+    pub is_counted: bool,
     /// Their share in all keys.
     pub key_share: f64,
     /// Half the width of that share's 95 % confidence interval.
@@ -84,6 +103,7 @@ pub struct Rates {
 struct Branch<'t> {
     db: u32,
     prefix: String,
+    beside: Vec<String>,
     node: &'t Node,
 }
 
@@ -93,10 +113,9 @@ impl Tree {
     pub fn breakdown(mut self, levels: usize) -> Breakdown {
         let total = self.total();
         self.databases.values_mut().for_each(|root| root.visit(&mut fold_crowd));
-        let top = self
-            .databases
-            .iter()
-            .flat_map(|(db, node)| Branch { db: *db, prefix: String::new(), node }.children());
+        let top = self.databases.iter().flat_map(|(db, node)| {
+            Branch { db: *db, prefix: String::new(), beside: Vec::new(), node }.children()
+        });
         let mut listing = Listing { total: &total, levels, rows: Vec::new() };
         listing.add(top.collect(), 0, false);
         Breakdown { total: Row::of(&total, &total), prefixes: listing.rows }
@@ -122,10 +141,12 @@ fn fold_crowd(node: &mut Node) {
 
 impl<'t> Branch<'t> {
     fn children(&self) -> Vec<Branch<'t>> {
-        let branch = |(segment, node): (&String, &'t Node)| Branch {
-            db: self.db,
-            prefix: format!("{}{segment}", self.prefix),
-            node,
+        let prefix = |segment: &String| format!("{}{segment}", self.prefix);
+        let branch = |(segment, node): (&String, &'t Node)| {
+            let is_wildcard = *segment == wildcard(segment, segment.len() == 1);
+            let others = self.node.children.keys().filter(|it| is_wildcard && *it != segment);
+            let beside = self.beside.iter().cloned().chain(others.map(prefix)).collect();
+            Branch { db: self.db, prefix: prefix(segment), beside, node }
         };
         self.node.children.iter().map(branch).collect()
     }
@@ -155,8 +176,9 @@ impl Listing<'_> {
                 branch = child;
             }
             let (figures, children) = (&branch.node.figures, branch.children());
-            let (prefix, db) = (branch.prefix, Some(branch.db));
-            self.rows.push(Row { prefix, db, depth, lower_bound, ..Row::of(figures, self.total) });
+            let (prefix, beside, db) = (branch.prefix, branch.beside, Some(branch.db));
+            let row = Row::of(figures, self.total);
+            self.rows.push(Row { prefix, beside, db, depth, lower_bound, ..row });
             if depth + 1 < self.levels && figures.importance_in(self.total) >= EXPANDED_SHARE_MIN {
                 self.add(children, depth + 1, lower_bound);
             }
@@ -170,9 +192,12 @@ impl Row {
         let has_events = total.hits + total.misses + total.evictions > 0.0;
         Row {
             prefix: String::new(),
+            beside: Vec::new(),
             db: None,
             depth: 0,
             keys: whole(keys.total),
+            sampled_keys: figures.sampled_keys,
+            is_counted: keys.is_exact(),
             key_share: ratio(keys.total, total.keys.total),
             key_share_error: keys.margin_in(total.keys),
             bytes: whole(bytes.total),

@@ -46,6 +46,27 @@ fn ids_become_wildcards() {
 fn names_show_every_byte() {
     let name = ["größe:\"<b>\"\n\u{202e}\\".as_bytes(), b"\xff"].concat();
     assert_eq!(printable(&name), r#"größe:"<b>"\n\u{202e}\\\xff"#);
+    for text in ["नमस्ते:दुनिया", "สวัสดี", "❤️", "👩‍💻", "cafe\u{301}"]
+    {
+        assert_eq!(printable(text.as_bytes()), text);
+    }
+    assert_eq!(printable("a\u{200d}b\u{fe0f}ü\u{202e}".as_bytes()), r"a\u{200d}b\u{fe0f}ü\u{202e}");
+}
+
+#[test]
+fn each_row_selects_exactly_the_keys_that_it_has_counted() {
+    let (mut tree, mut rng, mut names) = (Tree::default(), Rng::new(1), Vec::new());
+    for number in 0..300 {
+        names.extend([format!("user:{number}"), format!("user:{number}:feed"), word(&mut rng)]);
+        names.extend([format!("{}:cart", word(&mut rng)), format!("job_{number}")]);
+    }
+    names.iter().for_each(|name| tree.add_key(0, name.as_bytes(), key(10), 1.0));
+    tree.add_key(0, b"leaderboard", key(8000), 1.0);
+    names.push("leaderboard".to_owned());
+    for Row { prefix, beside, keys, .. } in tree.breakdown(DEPTH_MAX).prefixes {
+        let selected = names.iter().filter(|name| belongs_to(name.as_bytes(), &prefix, &beside));
+        assert_eq!(selected.count() as u64, keys, "{prefix}");
+    }
 }
 
 #[test]

@@ -20,7 +20,9 @@ const ALERTS: &str = include_str!("../../../../packaging/monitoring/alerts.yml")
 const DASHBOARD: &str = include_str!("../../../../packaging/monitoring/grafana-dashboard.json");
 
 /// The user as which proxies log in.
-pub const PROXY_USER: &str = "proxy";
+const PROXY_USER: &str = "proxy";
+/// A profile of an earlier release lacks these users until it has their passwords. Its proxies log in as the applications do.
+pub const LATER_USERS: [&str; 2] = [PROXY_USER, "oncall"];
 
 /// Begins the name of each HAProxy file whose reads prefer one zone.
 const ZONE_FILES: &str = "application/haproxy-";

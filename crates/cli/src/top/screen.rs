@@ -61,12 +61,16 @@ fn summary(fleet: &Fleet) -> Line {
     let kind = if cluster.is_some() { "cluster of " } else { "" };
     let plural = if servers == 1 { "" } else { "s" };
     let noun = if (0.5..1.5).contains(&keys) { "key" } else { "keys" };
+    let lacking = match servers - living.len() {
+        0 => String::new(),
+        silent => format!("  (without {silent} not answering)"),
+    };
     let mut line = vec![
         (Style::Bold, "larder top".to_owned()),
         (
             Style::Plain,
             format!(
-                "  {kind}{servers} server{plural}  {} commands/s  {} {noun}  {}",
+                "  {kind}{servers} server{plural}  {} commands/s  {} {noun}  {}{lacking}",
                 count(commands),
                 count(keys),
                 bytes(memory)

@@ -1,5 +1,7 @@
 //! The data behind the status page's key browser: every type, all shards and databases, and what a user must not see.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use larder_testing::free_port;
 use serde_json::{Value, json};
 
@@ -52,17 +54,30 @@ fn each_type_shows_the_first_part_of_its_value() {
         ("list", "rows", json!([["a"], ["b"]])),
         ("set", "rows", json!([["m"]])),
         ("zset", "rows", json!([["m", "1.5"]])),
-        ("stream", "rows", json!([["1-1", "f v"]])),
+        ("stream", "rows", json!([["1-1", "f", "v"]])),
         ("json", "text", json!("[1,2]")),
         ("many", "length", json!(5000)),
         ("missing", "kind", json!("none")),
-        ("a%5Cn%5Cxff%5C%5C", "text", json!("\\0\\xfe")),
+        (
+            "a%5Cn%5Cxff%5C%5C",
+            "text",
+            json!({"text": "\\0\\xfe", "is_escaped": true, "is_cut": false}),
+        ),
     ] {
         assert_eq!(key(name)[field], expected, "{name}");
     }
     assert!(key("text")["ttl_ms"].as_i64().unwrap() > 0 && key("text")["bytes"].is_u64());
     assert_eq!(key("bloom")["rows"][0][0], "Capacity");
-    assert!((1..=50).contains(&key("many")["rows"].as_array().unwrap().len()));
+    let (mut fields, mut from) = (0, Some("0".to_owned()));
+    while let Some(cursor) = from {
+        let page = key(&format!("many&from={cursor}"));
+        let rows = page["rows"].as_array().unwrap().len();
+        assert!(rows < 100, "{rows}");
+        (fields, from) = (fields + rows, page["next"].as_str().map(str::to_owned));
+    }
+    assert_eq!(fields, 5000);
+    assert_eq!(key("long&full=1")["is_partial"], false);
+    assert_eq!(["keyspace_hits", "keyspace_misses"].map(|name| client.figure(name)), [0, 0]);
     assert_eq!(search(&web, ":", "pattern=a%5Cn*").0, [r"a\n\xff\\"]);
     assert_eq!(web.get("/api/key?name=text&db=x").0, 400);
 }
@@ -89,8 +104,39 @@ fn a_user_gets_only_the_keys_and_values_that_the_permissions_allow() {
         assert_eq!(web.get_as(login, path).0, 403, "{login} {path}");
     }
     let key = read(&web, "names:pass", "/api/key?name=other:1");
-    assert!(key["text"].is_null() && key["notice"].as_str().unwrap().contains("NOPERM"), "{key}");
+    assert!(key["text"].is_null() && key["notice"].as_str().unwrap().contains("getrange"), "{key}");
     assert_eq!(web.get("/api/key?name=app:1").0, 401);
+}
+
+#[test]
+fn a_key_that_keeps_changing_is_read_in_one_state_without_the_right_to_transactions() {
+    let web = Web::start(&["--workers", "2"]);
+    let mut client = web.server.connect();
+    client.ask("ACL SETUSER reader on >pass %R~* +info +@read");
+    let states = ["SET lock short PX 99999", "DEL lock", "SET lock rather-long", "DEL lock"];
+    let is_done = AtomicBool::new(false);
+    let keys: Vec<Value> = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                states.iter().for_each(|line| drop(client.ask(*line)));
+            }
+        });
+        let bodies: Vec<_> =
+            (0..100).map(|_| web.get_as("reader:pass", "/api/key?name=lock").1).collect();
+        is_done.store(true, Ordering::Relaxed);
+        bodies.iter().map(|body| serde_json::from_str(body).expect(body)).collect()
+    });
+    for key in keys.iter().filter(|key| key["kind"] != "none") {
+        let state =
+            (key["text"].as_str(), key["length"].as_u64(), key["ttl_ms"].as_i64() > Some(0));
+        let is_true = [(Some("short"), Some(5), true), (Some("rather-long"), Some(11), false)];
+        assert!(is_true.contains(&state), "{key}");
+    }
+    client.ask("MULTI.INSPECT");
+    assert!(client.ask_error("SET lock x").contains("Only commands that read"));
+    assert!(client.ask_error("EXEC").starts_with("EXECABORT"));
+    client.pipeline(["AUTH reader pass", "MULTI.INSPECT", "EXEC"]);
+    assert!(client.ask_error("MULTI").starts_with("NOPERM"));
 }
 
 #[test]
@@ -127,4 +173,8 @@ fn a_search_covers_all_shards_and_databases() {
             assert!(key.contains(&format!("\"in-{db}\"")), "{key}");
         }
     }
+    let gone = nodes[0].ask("KEYS *").texts().len();
+    nodes[0].kill().unwrap();
+    assert_eq!(search(&web, ":", "text=key").0.len(), 300 - gone);
+    assert_eq!(read(&web, ":", "/api/keys?text=nothing")["missing"].as_array().unwrap().len(), 1);
 }

@@ -31,6 +31,7 @@ mod differing_nodes;
 mod ending;
 mod evictions;
 mod failover;
+mod figures;
 mod first_steps;
 mod forwarding;
 mod freed_memory;

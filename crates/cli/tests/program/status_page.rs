@@ -75,8 +75,82 @@ fn a_user_sees_no_key_name_that_the_permissions_hide() {
     assert!(!client.ask("KEYSTATS").contains("hidden"));
 
     let plain = status(&web, "plain:pass");
-    assert_eq!(plain["denied"].to_string(), r#"["LATENCY HISTOGRAM","KEYSTATS","SLOWLOG GET"]"#);
+    assert_eq!(
+        plain["denied"].to_string(),
+        r#"["KEYSTATS","SLOWLOG GET","LATENCY HISTOGRAM","CLIENT LIST"]"#
+    );
     assert!(!plain.to_string().contains("app:1"));
+}
+
+#[test]
+fn the_rule_for_masks_shows_shared_prefixes_and_keyed_digests_on_every_port() {
+    let masks_of = |web: &Web| {
+        let mut client = logged_in(web);
+        client.ask("ACL SETUSER oncall on >pass +info +slowlog|get +keystats +keystats|masked");
+        client.ask("ACL SETUSER tenant on >pass ~own:* +@all");
+        client.pipeline((0..40).map(|number| format!("SET session:id{number}z private")));
+        client.ask("CONFIG SET slowlog-log-slower-than 0");
+        client.ask("SET alone:id0z private");
+        until("the prefix is known", || {
+            repeat(&mut client, "GET session:id0z", 50);
+            keys(&status(web, "oncall:pass"), "hot").iter().any(|it| it.starts_with("session:(hid"))
+        });
+        let page = status(web, "oncall:pass");
+        client.ask("AUTH oncall pass");
+        let replies = ["KEYSTATS", "KEYSTATS SAMPLE 4096 4096", "SLOWLOG GET 200 GROUPED"];
+        let replies = replies.map(|line| client.ask(line).texts().join(" "));
+        for text in replies.into_iter().chain([page.to_string()]) {
+            let leaks = ["id0z", "alone:", "private"].map(|secret| text.contains(secret));
+            assert!(text.contains("(hidden ") && leaks == [false; 3], "{text}");
+        }
+        client.ask("AUTH tenant pass");
+        assert!(!client.ask("KEYSTATS").contains("hidden"));
+        keys(&page, "hot").remove(0)
+    };
+    let [one, other] = [(); 2].map(|()| masks_of(&Web::start(&["--requirepass", "secret"])));
+    assert_ne!(one, other, "each server has a secret of its own");
+}
+
+#[test]
+fn the_timeline_outlives_a_crash_and_names_only_what_the_viewer_may_list() {
+    let mut web = Web::start(&["--requirepass", "secret", "--appendonly", "yes"]);
+    let mut client = logged_in(&web);
+    client.ask("CLIENT SETNAME cron");
+    client.pipeline((0..400).map(|number| format!("SET unseen{}:{number} v", number % 4)));
+    client.pipeline([
+        "CACHE.INVALIDATE MATCH unseen1:*",
+        "CACHE.INVALIDATE MATCH unseen2:2",
+        "FLUSHALL",
+        "CONFIG SET masterauth unseen",
+        "ACL SETUSER ann on >unseen ~unseen",
+    ]);
+    until("the events are stored", || {
+        std::fs::read_to_string(web.server.path("dump.rdb.timeline"))
+            .is_ok_and(|it| it.contains("ann"))
+    });
+    web.server.kill().unwrap();
+    web.server.start_again().unwrap();
+    let events = |login| status(&web, login)["events"].take();
+    until("the file is read", || events(":secret")[0]["kind"] == "crash");
+    let all = events(":secret");
+    let outline = all.as_array().unwrap().iter().map(|it| format!("{} {}", it["kind"], it["keys"]));
+    let mut outline: Vec<String> =
+        outline.map(|it| it.replace(['"'], "").replace(" null", "")).collect();
+    outline.sort();
+    assert_eq!(outline, ["crash", "flush 299", "invalidation 100", "options", "start", "users"]);
+    let text = all.to_string();
+    assert!(["cron", "user ann", "masterauth"].iter().all(|it| text.contains(it)), "{text}");
+    assert!(!text.contains("unseen"), "{text}");
+
+    let mut client = logged_in(&web);
+    client.pipeline(["ACL SETUSER plain on >pass +info", "AUTH plain pass"]);
+    for text in [events("plain:pass").to_string(), client.ask("INFO timeline busyclients").text()] {
+        assert!(
+            text.contains("flushed")
+                && !["cron", "ann", "default"].iter().any(|it| text.contains(it)),
+            "{text}"
+        );
+    }
 }
 
 #[test]

@@ -90,7 +90,7 @@ pub(super) static ROWS: &[Row] = &[
         "repl-backlog-size",
         Kind::Memory(1, LONG),
         "1mb",
-        "Size of the replication backlog, which allows partial resyncs. With the default value, it grows to up to 1 % of maxmemory, outside of maxmemory.",
+        "Size of the replication backlog, which allows partial resyncs. With the default value, it grows with the data to up to 1 % of maxmemory, outside of maxmemory.",
     ),
     Row::new(
         "repl-changed-keys",

@@ -1,129 +1,134 @@
-// The key browser: finds keys by a pattern, and shows one key with the first part of its value. Other panels lead here.
+// The key browser: finds keys, and shows one of them. The address of the page says which.
 
-import { ask, reasonOf } from "../api.js";
-import { empty, html, scrolling, table } from "../dom.js";
+import { Refusal, ask, reasonOf } from "../api.js";
+import { empty, html, note, scrolling } from "../dom.js";
 import * as format from "../format.js";
+import { loginButton } from "../login.js";
+import { addressOf, isBrowsing, nameOfKey, place } from "../place.js";
+import { facts, value } from "./value.js";
 
 /** @import { Child, FoundKeys, KeyValue, Panel, Status } from "../types" */
 
-/** One click on Search or More sends at most so many requests while nothing is found. */
+/** A page of keys is complete with so many, or after so many requests. */
+const PAGE_KEYS = 50;
 const ROUNDS_MAX = 10;
-const LISTED_MAX = 2000;
-/** The end of a name that a node has shortened for its statistics. */
-const SHORTENED = /\.\.\. \(\d+ more bytes\)$/;
+const SEARCH_PARAMETERS = ["db", "text", "prefix", "beside", "cursor"];
+const KEY_PARAMETERS = ["db", "key", "from", "full"];
 
-/** @type {(FoundKeys & { pattern: string, db: number, isBusy: boolean, problem: string }) | null} */
+/** @type {(FoundKeys & { id: string, isBusy: boolean, error: unknown }) | null} */
 let search = null;
-/** @type {{ name: string, db: number, key: KeyValue | null, readAt: number, problem: string } | null} */
+/** @type {{ id: string, key: KeyValue | null, readAt: number, error: unknown } | null} */
 let opened = null;
+/** @type {Map<string, string | null>} The cursor before each page that the viewer has reached from there. */
+const earlierPages = new Map();
 
-/**
- * A key's name that opens the key.
- * @param {string} name
- * @param {number} db
- */
-export function keyLink(name, db) {
-  const start = name.replace(SHORTENED, "");
-  const target = start === name ? { key: name } : { pattern: `${start.replace(/[*?[]/g, "\\$&")}*` };
-  return link(name, { "data-key": target.key ?? null, "data-pattern": target.pattern ?? null, "data-db": db });
-}
-
-/**
- * A prefix that lists its keys. Its `*` are wildcards already.
- * @param {string} prefix
- * @param {number} db
- */
-export function prefixLink(prefix, db) {
-  const pattern = prefix.replace(/[?[]/g, "\\$&");
-  return link(prefix, { "data-pattern": /(?<!\\)\*$/.test(pattern) ? pattern : `${pattern}*`, "data-db": db });
-}
-
-/**
- * @param {string} text
- * @param {import("../dom.js").Attributes} attributes
- */
-function link(text, attributes) {
-  return html("button", { type: "button", class: "link", ...attributes }, html("code", {}, text || "(empty name)"));
+/** @param {string[]} names */
+function pick(names) {
+  return Object.fromEntries(Object.entries(place()).filter(([name]) => names.includes(name)));
 }
 
 /** @type {Panel} */
 export const browser = {
   id: "browser",
-  title: "Keys",
+  title: "Key browser",
   width: "full",
   render: ({ status }) => [form(status), html("div", { class: "panes" }, found(), details())],
   listen(element, redraw) {
-    const field = (/** @type {string} */ name) => /** @type {HTMLInputElement} */ (element.querySelector(`[name=${name}]`));
+    const field = (/** @type {string} */ name) => /** @type {HTMLInputElement | null} */ (element.querySelector(`[name=${name}]`));
+    const follow = () => {
+      if (!isBrowsing()) return;
+      const [wanted, key] = [pick(SEARCH_PARAMETERS), pick(KEY_PARAMETERS)];
+      if (search?.id !== addressOf(wanted)) {
+        find(wanted, redraw);
+        for (const [input, text] of /** @type {const} */ ([[field("text"), wanted.text ?? ""], [field("db"), wanted.db ?? "0"]])) {
+          if (input) input.value = text;
+        }
+      }
+      if (key.key === undefined) opened = null;
+      else if (opened?.id !== addressOf(key)) open(key, redraw).then(() => element.querySelector(".key")?.scrollIntoView({ block: "nearest" }));
+      redraw();
+    };
     element.addEventListener("submit", (event) => {
       event.preventDefault();
-      begin(field("pattern").value || "*", Number(field("db").value), redraw);
+      // The same search is repeated.
+      search = null;
+      location.hash = addressOf({ db: field("db")?.value, text: field("text")?.value || null });
+      follow();
     });
-    document.addEventListener("click", async ({ target }) => {
+    element.addEventListener("click", ({ target }) => {
       const button = target instanceof Element ? target.closest("button") : null;
-      const { key, pattern, db, more } = button?.dataset ?? {};
-      if (more !== undefined) await goOn(redraw);
-      if (pattern !== undefined) {
-        [field("pattern").value, field("db").value] = [pattern, String(db)];
-        element.scrollIntoView();
-        await begin(pattern, Number(db), redraw);
-      }
-      if (key !== undefined) {
-        await open(key, Number(db), redraw);
-        element.querySelector(".key")?.scrollIntoView({ block: "nearest" });
-      }
+      if (button?.dataset.again !== undefined) open(pick(KEY_PARAMETERS), redraw);
+      if (button?.dataset.copy === "name") copy(format.keyName(place().key), button);
+      if (button?.dataset.copy === "value") copy(typeof opened?.key?.text === "string" ? opened.key.text : (opened?.key?.text?.text ?? ""), button);
     });
+    addEventListener("hashchange", follow);
+    // The TTL counts down.
+    setInterval(() => opened && isBrowsing() && redraw(), 1000);
+    follow();
   },
 };
 
 /**
- * @param {string} pattern
- * @param {number} db
- * @param {() => void} redraw
+ * The clipboard's own interface exists only with HTTPS.
+ * @param {string} text
+ * @param {HTMLElement} button
  */
-function begin(pattern, db, redraw) {
-  search = { pattern, db, keys: [], cursor: "0-0", isBusy: false, problem: "" };
-  opened = null;
-  return goOn(redraw);
+function copy(text, button) {
+  const fill = (/** @type {ClipboardEvent} */ event) => {
+    event.clipboardData?.setData("text/plain", text);
+    event.preventDefault();
+  };
+  document.addEventListener("copy", fill, { once: true });
+  if (document.execCommand("copy")) button.textContent = "Copied";
 }
 
-/** @param {() => void} redraw */
-async function goOn(redraw) {
-  const own = search;
-  if (!own || own.isBusy) return;
-  [own.isBusy, own.problem] = [true, ""];
-  redraw();
-  const before = own.keys.length;
+/**
+ * @param {Record<string, string>} wanted
+ * @param {() => void} redraw
+ */
+async function find(wanted, redraw) {
+  /** @type {NonNullable<typeof search>} */
+  const own = { id: addressOf(wanted), keys: [], missing: [], cursor: wanted.cursor ?? "0-0", isBusy: true, error: null };
+  search = own;
   try {
-    for (let round = 0; round < ROUNDS_MAX && own === search && own.cursor && own.keys.length === before; round += 1) {
+    for (let round = 0; round < ROUNDS_MAX && own === search && own.cursor && own.keys.length < PAGE_KEYS; round += 1) {
       /** @type {FoundKeys} */
-      const { keys, cursor } = await ask("api/keys", { pattern: own.pattern, db: String(own.db), cursor: own.cursor });
+      const { keys, missing, cursor } = await ask("api/keys", { ...wanted, cursor: own.cursor });
       // A scan may return a key twice.
       const known = new Set(own.keys.map((key) => key.name));
-      own.keys.push(...keys.filter((key) => !known.has(key.name)).sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true })));
+      own.keys.push(...keys.filter((key) => !known.has(key.name)));
+      own.keys.sort((a, b) => Number(b.is_exact) - Number(a.is_exact) || a.name.localeCompare(b.name, "en", { numeric: true }));
+      own.missing.push(...missing);
       own.cursor = cursor;
+      // A pasted name opens its key.
+      if (round === 0 && own === search && own.keys[0]?.is_exact && isBrowsing() && place().key === undefined) {
+        location.replace(addressOf({ ...wanted, key: own.keys[0].name }));
+      }
+      redraw();
     }
+    if (own.cursor) earlierPages.set(addressOf({ ...wanted, cursor: own.cursor }), wanted.cursor ?? null);
   } catch (error) {
-    own.problem = reasonOf(error);
+    own.error = error;
   }
   own.isBusy = false;
   redraw();
 }
 
 /**
- * @param {string} name
- * @param {number} db
+ * @param {Record<string, string>} wanted
  * @param {() => void} redraw
  */
-async function open(name, db, redraw) {
+async function open(wanted, redraw) {
+  const [{ key: name, ...rest }, id] = [wanted, addressOf(wanted)];
   /** @type {NonNullable<typeof opened>} */
-  const own = { name, db, key: null, readAt: Date.now(), problem: "" };
+  const own = opened?.id === id ? opened : { id, key: null, readAt: 0, error: null };
   opened = own;
-  redraw();
   try {
-    own.key = await ask("api/key", { name, db: String(db) });
+    [own.key, own.error] = [await ask("api/key", { ...rest, name }), null];
   } catch (error) {
-    own.problem = reasonOf(error);
+    [own.key, own.error] = [null, error];
   }
+  own.readAt = Date.now();
   redraw();
 }
 
@@ -132,60 +137,59 @@ function form(status) {
   const fields = Object.values(status.details).flatMap((details) => Object.keys(details?.fields ?? {}));
   const used = [...new Set(fields.filter((name) => /^db\d+$/.test(name)).map((name) => Number(name.slice(2))))].sort((a, b) => a - b);
   const plain = { autocomplete: "off", autocapitalize: "none", spellcheck: "false" };
+  const { text = "", db = 0 } = place();
   return html(
     "form",
     { role: "search" },
-    html("label", { class: "pattern" }, "Pattern", html("input", { name: "pattern", placeholder: "user:*", ...plain })),
-    html("label", {}, "Database", html("input", { name: "db", type: "number", min: 0, max: 255, value: 0, required: "" })),
+    html("label", { class: "pattern" }, "A name, a part of one, or a pattern with *", html("input", { name: "text", value: text, placeholder: "user:*", ...plain })),
+    html("label", {}, "Database", html("input", { name: "db", type: "number", min: 0, max: 255, value: db, required: "" })),
     html("button", { type: "submit" }, "Search"),
     used.some((db) => db > 0) && html("span", { class: "muted" }, `Databases with keys: ${used.join(", ")}`),
   );
 }
 
-/** @param {string} text */
-function problem(text) {
-  const login = text.includes("login with a password") && [" ", html("a", { href: "login" }, "Log in")];
-  return html("p", { class: "problem", role: "alert" }, text.trim(), login);
+/** @param {unknown} error */
+function problem(error) {
+  return html("p", { class: "problem", role: "alert" }, reasonOf(error), error instanceof Refusal && [" ", loginButton()]);
 }
 
 function found() {
-  if (!search) return opened ? null : empty("Search for a pattern, or choose a prefix, a hot key or a big key.");
-  const { keys, db, cursor, isBusy } = search;
-  const rows = keys.map(({ name, is_cut }) => html("li", {}, is_cut ? html("code", {}, `${name}…`) : link(name, { "data-key": name, "data-db": db })));
-  const hasMore = cursor !== null && keys.length < LISTED_MAX;
-  const count = `${format.plural(keys.length, "key")} that you may read${cursor === null ? "" : " so far"}.`;
+  if (!search) return null;
+  const { keys, missing, cursor, isBusy, error } = search;
+  const wanted = pick(SEARCH_PARAMETERS);
+  const rows = keys.map(({ name, is_cut }) => {
+    const attributes = { href: addressOf({ ...wanted, key: name }), "aria-current": String(name === place().key) };
+    return html("li", {}, is_cut ? nameOfKey(`${name}…`) : html("a", attributes, nameOfKey(name)));
+  });
+  const isAll = cursor === null && wanted.cursor === undefined;
+  const count = `${format.plural(keys.length, "key")} that you may read${isAll ? "" : " on this page"}.`;
+  const page = (/** @type {string} */ label, /** @type {string | null} */ cursor) => html("a", { href: addressOf({ ...wanted, cursor }) }, label);
+  const before = earlierPages.get(search.id);
   return html(
     "div",
     { class: "found" },
+    wanted.prefix !== undefined && html("h3", {}, "The keys of the prefix ", html("code", {}, wanted.prefix)),
     rows.length > 0 && scrolling("Keys that match", html("ul", {}, rows)),
-    search.problem ? problem(search.problem) : html("p", { class: "note", role: "status" }, isBusy ? "Searching…" : count),
-    hasMore && !search.problem && html("button", { type: "button", "data-more": "" }, "Search further"),
+    error ? problem(error) : html("p", { class: "note", role: "status" }, isBusy ? "Searching…" : count),
+    missing.map((reason) => problem(`The keys of one shard are missing. ${reason}`)),
+    html(
+      "p",
+      { class: "actions" },
+      wanted.cursor !== undefined && page(before === undefined ? "First page" : "Previous page", before ?? null),
+      cursor !== null && !isBusy && !error && page("Next page", cursor),
+    ),
   );
 }
 
 function details() {
-  if (!opened) return null;
-  const { name, db, key, readAt } = opened;
-  const title = html("h3", {}, html("code", {}, name || "(empty name)"), db > 0 && html("span", { class: "tag" }, `db ${db}`));
+  const { key: name, db } = place();
+  if (!opened || name === undefined) return null;
+  const { key, readAt, error } = opened;
+  const title = html("h3", {}, nameOfKey(name), Number(db) > 0 && html("span", { class: "tag" }, `db ${db}`));
   /** @type {Child} */
-  let content = opened.problem ? problem(opened.problem) : empty("Reading…");
-  if (key) content = key.kind === "none" ? empty("This key does not exist any more.") : [facts(key), value(key)];
-  const again = html("button", { type: "button", "data-key": name, "data-db": db }, "Read again");
-  return html("div", { class: "key" }, title, content, key && html("p", { class: "note" }, `As of ${format.time(readAt)}. `, again));
-}
-
-/** @param {KeyValue} key */
-function facts({ kind, ttl_ms: ttl, bytes, length }) {
-  const lifetime = ttl === null ? "–" : ttl < 0 ? "none" : format.age(ttl / 1000);
-  const rows = [["Type", kind], ["TTL", lifetime], ["Memory", format.bytes(bytes)]];
-  if (length !== null) rows.push(["Length", format.plural(length, kind === "string" ? "byte" : "element")]);
-  return html("dl", {}, rows.map(([term, text]) => html("div", {}, html("dt", {}, term), html("dd", {}, text))));
-}
-
-/** @param {KeyValue} key */
-function value({ text, columns, rows, is_partial, notice }) {
-  if (notice) return problem(notice);
-  const cells = rows.map((row) => row.map((cell) => html("code", {}, cell)));
-  const content = text === null ? table(columns.map((title) => [title, "cell"]), cells) : html("pre", {}, html("code", {}, text));
-  return [scrolling("Value", content), is_partial && html("p", { class: "note" }, "Only the first part of the value is shown.")];
+  let content = error ? problem(error) : empty("Reading…");
+  if (key) content = key.kind === "none" ? empty("This key does not exist.") : [facts(key, readAt), value(key)];
+  const action = (/** @type {string} */ label, /** @type {Record<string, string>} */ data) => html("button", { type: "button", ...data }, label);
+  const actions = [action("Read again", { "data-again": "" }), action("Copy name", { "data-copy": "name" }), key?.text ? action("Copy value", { "data-copy": "value" }) : null];
+  return html("div", { class: "key" }, title, html("p", { class: "actions" }, actions), content, key && note(`As of ${format.time(readAt)}.`));
 }

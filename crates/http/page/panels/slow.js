@@ -1,14 +1,18 @@
-// The newest entries in the slow logs of all nodes.
+// The worst and the newest commands in the slow logs of all nodes.
 
 import { empty, html, table } from "../dom.js";
 import * as format from "../format.js";
+import { noteOnMissing } from "../shards.js";
 
 /** @import { Panel, SlowCommand, Status } from "../types" */
 
-const SHOWN = 12;
+const WORST_SHOWN = 10;
+const NEWEST_SHOWN = 5;
+/** A longer command is folded. */
+const LETTERS_MAX = 160;
 
 /** @type {[string, string][]} */
-const COLUMNS = [["Time", "muted"], ["Command", "wide"], ["Node", "optional"], ["Client", "optional client"], ["Duration", "number"]];
+const COLUMNS = [["Command", "wide"], ["Runs", "number"], ["Worst", "number"]];
 
 /** @type {Panel} */
 export const slowCommands = {
@@ -16,34 +20,43 @@ export const slowCommands = {
   title: "Slow commands",
   width: "full",
   render({ status }) {
-    if (status.denied.includes("SLOWLOG GET")) return empty("This list needs the permission to run SLOWLOG GET.");
-    const rows = newest(status).map(({ time_s, micros, words, address, client, client_name, repeats }) => {
-      const parts = words.map((word) => [word ?? html("span", { class: "tag" }, "hidden"), " "]);
-      const title = words.map((word) => word ?? "…").join(" ");
+    if (status.denied.includes("SLOWLOG GET")) return empty("This list needs the permission to run SLOWLOG GET. Add the rule +slowlog|get.");
+    const rows = chosen(status).map(({ time_s, last_s, micros, words, address, client, client_name, count }) => {
+      const sender = html("span", { class: "client" }, client_name && [html("code", {}, client_name), " at "], client);
+      const last = last_s !== time_s && `, last run at ${format.time(last_s * 1000)}`;
       return [
-        format.time(time_s * 1000),
-        html("code", { class: "command", title }, repeats > 1 && [html("span", { class: "tag" }, `${repeats} times`), " "], parts),
-        address,
-        [client_name && html("code", {}, client_name), " ", client],
+        [command(words), html("small", {}, `${format.time(time_s * 1000)} on ${address}, from `, sender, last)],
+        format.count(count),
         format.micros(micros),
       ];
     });
-    return rows.length > 0 ? table(COLUMNS, rows) : empty("No command has run longer than slowlog-log-slower-than.");
+    const missing = noteOnMissing(status, "slow commands", (details) => details.slow);
+    const none = missing ? "The nodes that answer have no slow command." : "No command has run longer than slowlog-log-slower-than.";
+    return [rows.length > 0 ? table(COLUMNS, rows) : empty(none), missing];
   },
 };
 
+/** @param {SlowCommand["words"]} words */
+function command(words) {
+  const whole = html("code", { class: "command" }, words.map((word) => [word ?? html("span", { class: "tag" }, "hidden"), " "]));
+  const text = words.map((word) => word ?? "…").join(" ");
+  return text.length <= LETTERS_MAX ? whole : html("details", {}, html("summary", {}, html("code", {}, `${text.slice(0, LETTERS_MAX)}…`)), whole);
+}
+
 /**
- * The newest entry of each different command, so that one that repeats does not crowd out the others.
+ * The worst run of each different command, so that one that repeats does not crowd out the others.
  * @param {Status} status
  */
-function newest({ survey, details }) {
+function chosen({ survey, details }) {
   const entries = survey.nodes.flatMap(({ id, address }) => (details[id]?.slow ?? []).map((entry) => ({ ...entry, address })));
-  /** @type {Map<string, SlowCommand & { address: string, repeats: number }>} */
+  /** @type {Map<string, SlowCommand & { address: string }>} */
   const commands = new Map();
-  for (const entry of entries.sort((a, b) => b.time_s - a.time_s)) {
+  const isOwn = (/** @type {SlowCommand} */ entry) => entry.client_name === "larder-status-page";
+  for (const entry of entries.filter((entry) => !isOwn(entry)).sort((a, b) => b.micros - a.micros)) {
     const key = JSON.stringify(entry.words);
-    const known = commands.get(key) ?? { ...entry, repeats: 0 };
-    commands.set(key, { ...known, repeats: known.repeats + 1 });
+    const known = commands.get(key);
+    commands.set(key, known ? { ...known, count: known.count + entry.count, last_s: Math.max(known.last_s, entry.last_s) } : entry);
   }
-  return [...commands.values()].slice(0, SHOWN);
+  const all = [...commands.values()];
+  return [...all.slice(0, WORST_SHOWN), ...all.slice(WORST_SHOWN).sort((a, b) => b.last_s - a.last_s).slice(0, NEWEST_SHOWN)];
 }

@@ -1,27 +1,54 @@
-// Failovers, slot moves and failures, as the node that serves the page has seen them.
+// What has happened to the cluster, from the records of all nodes.
 
-import { empty, html } from "../dom.js";
+import { empty, html, note } from "../dom.js";
 import * as format from "../format.js";
+import { noteOnMissing } from "../shards.js";
 
-/** @import { Panel } from "../types" */
+/** @import { Panel, TimelineEvent } from "../types" */
 
-const LABELS = { failover: "Failover", move: "Slots moved", failure: null, recovery: null, change: null };
+/** @type {Record<string, string | undefined>} */
+const LABELS = { failover: "Failover", move: "Slots moved", crash: "Restart", standstill: "Standstill", flush: "Flush", invalidation: "Mass invalidation" };
+/** The charts reach back so far. */
+const CHARTED_MS = 60 * 60_000;
 
 /** @type {Panel} */
 export const timeline = {
   id: "timeline",
   title: "Timeline",
-  width: "third",
+  width: "half",
   render({ status }) {
-    if (status.events.length === 0) return empty("The timeline needs the permission to run CLUSTER NODES.");
-    const items = status.events.map(({ time_ms, kind, text }) =>
-      html(
+    const items = status.events.map((event) => {
+      const { time_ms, kind, text } = event;
+      const time = html("time", { datetime: new Date(time_ms).toJSON() }, format.time(time_ms));
+      const label = LABELS[kind];
+      const isCharted = label !== undefined && status.time_ms - time_ms < CHARTED_MS;
+      return html(
         "li",
         { class: kind },
-        html("time", { datetime: new Date(time_ms).toISOString() }, format.time(time_ms)),
-        html("p", {}, LABELS[kind] && html("b", {}, `${LABELS[kind]}. `), text),
-      ),
-    );
-    return html("ol", { class: "events", tabindex: 0, "aria-label": "Events, newest first" }, items);
+        isCharted ? html("button", { type: "button", class: "link", "data-moment": time_ms, title: "Show in the charts" }, time) : time,
+        html("p", {}, label ? html("b", {}, `${label}. `) : null, text, extent(event), cause(event)),
+      );
+    });
+    return [
+      items.length > 0 ? html("div", { class: "room" }, html("ol", { class: "events", tabindex: 0, "aria-label": "Events, newest first" }, items)) : empty("No event is recorded."),
+      !status.has_verdict && note("Failovers and failures need the permission to run CLUSTER NODES."),
+      noteOnMissing(status, "events", (details) => details.has_past),
+    ];
   },
 };
+
+/** @param {TimelineEvent} event */
+function extent({ keys, nodes, cause, repeats, last_ms }) {
+  const where = `on ${format.some(nodes)}`;
+  const sentence = keys === undefined ? cause && ` Recorded ${where}.` : ` It removed ${format.plural(keys, "key")} ${where}.`;
+  return [sentence ?? null, repeats > 0 && ` It ran ${repeats + 1} times until ${format.time(last_ms)}.`];
+}
+
+/** @param {TimelineEvent} event */
+function cause({ cause }) {
+  if (!cause) return null;
+  const { user, address, name } = cause;
+  const client = address !== null && ["the client ", name !== null && [html("code", {}, name), " "], `at ${address}`];
+  if (!client && user === null) return " The client's name needs the permission to run CLIENT LIST.";
+  return [" Sent by ", client, client && user !== null && " as ", user !== null && ["the user ", html("code", {}, user)], "."];
+}

@@ -3,6 +3,7 @@
 import { scrolling, table } from "../dom.js";
 import * as format from "../format.js";
 import { sum, usersOf } from "../history.js";
+import { noteOnMissing } from "../shards.js";
 
 /** @import { Panel } from "../types" */
 
@@ -39,6 +40,6 @@ export const users = {
         format.micros(total("throttled_usec")),
       ];
     });
-    return scrolling("Requests and connections by user", table(COLUMNS, rows));
+    return [scrolling("Requests and connections by user", table(COLUMNS, rows)), noteOnMissing(status, "figures", () => true)];
   },
 };

@@ -46,6 +46,7 @@ export const verdict = {
       "div",
       { class: "words", role: "status" },
       html("p", { class: "word" }, look.word),
+      primaries(view),
       look === LOOKS.healthy && html("p", {}, reassurance(status)),
       findings.length > 0 && html("ul", {}, findings),
       urgent.length < all.length &&
@@ -71,11 +72,27 @@ function withCode(text) {
   return text.split("`").map((part, at) => (at % 2 === 1 ? html("code", {}, part) : part));
 }
 
+/** @param {View} view */
+function primaries({ shards }) {
+  const leaders = shards.flatMap(({ nodes: [first], slotCount }) => (slotCount > 0 && first.role === "primary" ? [first] : []));
+  const names = leaders.map((node) => node.address + (node.error === null && !isDown(node) ? "" : " (no answer)"));
+  return names.length > 0 && html("p", { class: "primaries" }, names.length === 1 ? "Primary: " : "Primaries: ", html("b", {}, format.some(names)));
+}
+
 /** @param {Status} status */
 function reassurance({ survey }) {
   if (survey.mode === "standalone") return "The server is running. Outside cluster mode, Larder does not fail over by itself.";
   const hasZones = survey.nodes.every((node) => node.zone !== null);
   return `All slots are served, and the cluster would survive the loss of any one ${hasZones ? "node or zone" : "node"}.`;
+}
+
+/**
+ * A sum, which is marked if it lacks a node.
+ * @param {(number | null | undefined)[]} values
+ */
+function total(values) {
+  const known = sum(values);
+  return `${known !== null && values.some((value) => typeof value !== "number") ? "≥ " : ""}${format.count(known)}`;
 }
 
 /** @param {View} view */
@@ -85,10 +102,10 @@ function totals({ status, shards }) {
   // While a primary is down, its replica still knows how many keys the shard has.
   const keysOf = (/** @type {string} */ id) => nodes.find((node) => node.primary === id && node.keys !== null)?.keys;
   const figures = [
-    ["Nodes up", `${nodes.filter((node) => !isDown(node)).length} of ${nodes.length}`],
+    ["Nodes up", `${nodes.filter((node) => !isDown(node) && (node.health !== "unknown" || node.error === null)).length} of ${nodes.length}`],
     ...(mode === "cluster" ? [["Shards", `${holders.length}`]] : []),
-    ["Keys", format.count(sum(holders.map((node) => node.keys ?? keysOf(node.id))))],
-    ["Clients", format.count(sum(nodes.map((node) => status.details[node.id]?.clients)))],
+    ["Keys", total(holders.map((node) => node.keys ?? keysOf(node.id)))],
+    ["Clients", total(nodes.map((node) => status.details[node.id]?.clients))],
     ...(backupAge === null ? [] : [["Backup age", format.age(backupAge)]]),
   ];
   return html("dl", { class: "totals" }, figures.map(([name, value]) => html("div", {}, html("dt", {}, name), html("dd", {}, value))));

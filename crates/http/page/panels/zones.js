@@ -10,7 +10,7 @@ import { isDown } from "../shards.js";
 export const zones = {
   id: "zones",
   title: "Zones and shards",
-  width: "two-thirds",
+  width: "half",
   render(view) {
     const { nodes } = view.status.survey;
     const names = [...new Set(nodes.map((node) => node.zone))].sort();

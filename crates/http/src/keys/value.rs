@@ -1,163 +1,294 @@
-//! Reads a key's type, TTL and size, and the first part of its value. No command here costs more for a longer value.
+//! Reads a key's type, TTL and length, and a part of its value, in one atomic step. Earlier commands only choose what that step asks for.
 
 use larder_admin::Value;
 use larder_admin::keys::printable;
 use larder_admin::replies::{items, text};
 use larder_base::modules::{JSON, REDIS_BLOOM, VALKEY_BLOOM};
+use larder_commands::cache::contents::Contents;
 use serde::Serialize;
 
 use super::Problem;
-use super::link::{Link, REPLY_BYTES_MAX};
+use super::cell::Cell;
+use super::link::{Answer, Link, REPLY_BYTES_MAX};
 
+/// The type of a key that does not exist.
+pub const MISSING: &str = "none";
 /// The bytes that are shown of a string or a document, and of each element of a collection.
-const TEXT_BYTES: usize = 4096;
+const TEXT_BYTES: usize = 16 << 10;
 const CELL_BYTES: usize = 512;
-/// So many elements are shown, or fewer if they would take more than `ROWS_BYTES`.
+/// The bytes of a string that are shown on request. A longer one has several pages.
+const FULL_BYTES: usize = 4 << 20;
+/// So many elements are asked for, or fewer if they would take more than `ROWS_BYTES`.
 const ROWS_MAX: u64 = 50;
 const ROWS_BYTES: u64 = 256 << 10;
+/// How often a key may change its type between two steps.
+const ATTEMPTS: usize = 4;
 
-/// A key as the page shows it. All strings are printable.
+/// The part of a value that the viewer asks for.
+pub struct Part {
+    /// The [`Key::next`] of the page before.
+    pub from: Option<String>,
+    /// No string or element is cut short.
+    pub is_full: bool,
+}
+
+/// A key as the page shows it.
 #[derive(Default, Serialize)]
 pub struct Key {
-    /// The reply to TYPE, which is `none` for a missing key.
+    /// The reply to TYPE.
     kind: String,
     /// -1 without a TTL.
     ttl_ms: Option<i64>,
-    /// The memory that it takes.
+    /// The memory that it takes; `None` also if that has changed during the read.
     bytes: Option<u64>,
     /// The bytes of a string, or the elements of a collection.
     length: Option<u64>,
-    /// The start of a string or a document.
-    text: Option<String>,
+    /// A string, a document, or the value of a cache entry.
+    text: Option<Cell>,
+    entry: Option<Entry>,
     columns: &'static [&'static str],
-    rows: Vec<Vec<String>>,
+    rows: Vec<Vec<Cell>>,
     /// The value has more than is shown.
     is_partial: bool,
+    /// Where its next page begins.
+    next: Option<String>,
     /// Why the value is not shown.
     notice: Option<String>,
 }
 
+/// The head of an entry of the caching libraries.
+#[derive(Serialize)]
+struct Entry {
+    stored_ms: u64,
+    fresh_until_ms: u64,
+    /// As text, because it may be too large for a number of JavaScript.
+    version: String,
+    tags: Vec<String>,
+    /// Why it shows no value.
+    absence: Option<&'static str>,
+}
+
+/// How one page of a value is read.
+struct Plan {
+    /// The command for the length.
+    length: Option<&'static str>,
+    /// The command for the page, without the key.
+    words: Vec<String>,
+    /// The position of its first byte or element, and the number of elements.
+    first: u64,
+    rows: u64,
+}
+
+/// The type of a key.
+pub fn kind(link: &mut Link<'_>, name: &[u8]) -> Result<String, Problem> {
+    let reply =
+        link.inspect(&[&[b"TYPE", name]])?.pop().ok_or_else(|| link.unexpected("TYPE"))??;
+    Ok(printable(text(&reply).as_bytes()))
+}
+
 /// Reads a key. A figure that the viewer may not ask for is left out.
-pub fn read(link: &mut Link<'_>, name: &[u8]) -> Result<Key, Problem> {
-    let mut key =
-        Key { kind: printable(text(&link.call(&[b"TYPE", name])?).as_bytes()), ..Key::default() };
-    if key.kind == "none" {
+pub fn read(link: &mut Link<'_>, name: &[u8], part: &Part) -> Result<Key, Problem> {
+    let (mut expected, mut string_bytes) = (kind(link, name)?, part.limit(TEXT_BYTES, FULL_BYTES));
+    for _ in 0..ATTEMPTS {
+        if expected == MISSING {
+            return Ok(Key { kind: expected, ..Key::default() });
+        }
+        let usage = |link: &mut Link<'_>| count(link.call(&[b"MEMORY", b"USAGE", name]));
+        let bytes = usage(link);
+        let plan = Plan::of(link, (name, &expected), (bytes, string_bytes), part);
+        let mut commands: Vec<Vec<&[u8]>> = vec![vec![b"TYPE", name], vec![b"PTTL", name]];
+        if let Ok(Plan { length, words, .. }) = &plan {
+            let mut read: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+            read.insert(1, name);
+            commands.push(read);
+            commands.extend(length.map(|length| vec![length.as_bytes(), name]));
+        }
+        let commands: Vec<&[&[u8]]> = commands.iter().map(Vec::as_slice).collect();
+        let mut replies = link.inspect(&commands)?.into_iter();
+        let mut next = || replies.next().unwrap_or(Ok(Value::Integer(-1)));
+        let (found, ttl, value, length) = (next()?, next(), next(), next());
+        let found = printable(text(&found).as_bytes());
+        if std::mem::replace(&mut expected, found) != expected {
+            continue;
+        }
+        let mut key = Key {
+            kind: expected.clone(),
+            ttl_ms: ttl.ok().and_then(|reply| reply.as_integer()),
+            length: count(length),
+            // MEMORY USAGE within a transaction would stop all workers of the node.
+            bytes: bytes.filter(|_| usage(link) == bytes),
+            ..Key::default()
+        };
+        match plan.and_then(|plan| Ok((plan, value?))) {
+            Ok((plan, value)) => key.show(&plan, &value, part),
+            Err(Problem::Request(reason) | Problem::Permission(reason) | Problem::Node(reason)) => {
+                key.notice = Some(reason);
+            }
+        }
+        // An entry's value may be compressed, so all of it is needed.
+        if key.entry.is_some()
+            && key.length > Some(string_bytes as u64)
+            && string_bytes < FULL_BYTES
+        {
+            string_bytes = FULL_BYTES;
+            continue;
+        }
         return Ok(key);
     }
-    key.ttl_ms = link.call(&[b"PTTL", name]).ok().and_then(|reply| reply.as_integer());
-    key.bytes = count(link, &[b"MEMORY", b"USAGE", name]).ok();
-    if let Err(Problem::Request(reason) | Problem::Permission(reason) | Problem::Node(reason)) =
-        key.read_value(link, name)
-    {
-        key.notice = Some(reason);
+    Err(Problem::Node("The key keeps changing its type. Try again.".into()))
+}
+
+impl Part {
+    fn limit(&self, usual: usize, full: usize) -> usize {
+        if self.is_full { full } else { usual }
     }
-    Ok(key)
+}
+
+impl Plan {
+    fn of(
+        link: &mut Link<'_>,
+        (name, kind): (&[u8], &str),
+        (bytes, string_bytes): (Option<u64>, usize),
+        part: &Part,
+    ) -> Result<Plan, Problem> {
+        let from = part.from.as_deref();
+        let first = from.and_then(|from| from.parse::<u32>().ok()).map_or(0, u64::from);
+        let is_small = bytes.is_some_and(|bytes| bytes <= ROWS_BYTES);
+        let length = match kind {
+            "string" => Some("STRLEN"),
+            "hash" => Some("HLEN"),
+            "set" => Some("SCARD"),
+            "list" => Some("LLEN"),
+            "zset" => Some("ZCARD"),
+            "stream" => Some("XLEN"),
+            // Only an array can be read in part.
+            JSON if !is_small => Some("JSON.ARRLEN"),
+            _ => None,
+        };
+        let elements = match length.filter(|_| kind != "string" && !is_small) {
+            Some(command) => link.inspect(&[&[b"TYPE", name], &[command.as_bytes(), name]])?.pop(),
+            None => None,
+        };
+        let elements = elements.and_then(count);
+        let rows =
+            if is_small || kind == "string" { ROWS_MAX } else { rows_that_fit(bytes, elements)? };
+        let [start, last, most] = [first, first + rows - 1, rows].map(|number| number.to_string());
+        let (last_byte, slice) =
+            ((first + string_bytes as u64 - 1).to_string(), format!("$[{first}:{}]", first + rows));
+        let words: &[&str] = match kind {
+            "string" => &["GETRANGE", &start, &last_byte],
+            "hash" => &["HSCAN", from.unwrap_or("0"), "COUNT", &most],
+            "set" => &["SSCAN", from.unwrap_or("0"), "COUNT", &most],
+            "list" => &["LRANGE", &start, &last],
+            "zset" => &["ZRANGE", &start, &last, "WITHSCORES"],
+            "stream" if link.may_run(&["XREVRANGE", &String::from_utf8_lossy(name), "+", "-"]) => {
+                &["XREVRANGE", from.unwrap_or("+"), "-", "COUNT", &most]
+            }
+            "stream" => &["XRANGE", from.unwrap_or("-"), "+", "COUNT", &most],
+            JSON => &["JSON.GET", if elements.is_some() { &slice } else { "." }],
+            REDIS_BLOOM | VALKEY_BLOOM => &["BF.INFO"],
+            _ => return Err(Problem::Request("The page cannot show values of this type.".into())),
+        };
+        let length = length.filter(|_| kind != JSON || elements.is_some());
+        Ok(Plan { length, words: words.iter().map(|&it| it.to_owned()).collect(), first, rows })
+    }
+}
+
+/// Servers send an element only whole, so their mean size decides how many are asked for.
+fn rows_that_fit(bytes: Option<u64>, elements: Option<u64>) -> Result<u64, Problem> {
+    let mean = bytes.unwrap_or(0) / elements.unwrap_or(1).max(1);
+    if mean > REPLY_BYTES_MAX as u64 {
+        return Err(Problem::Request(format!(
+            "This value can be read only in parts of more than {} MiB. Use larder cli.",
+            REPLY_BYTES_MAX >> 20
+        )));
+    }
+    Ok((ROWS_BYTES / mean.max(1)).clamp(1, ROWS_MAX))
 }
 
 impl Key {
-    fn read_value(&mut self, link: &mut Link<'_>, name: &[u8]) -> Result<(), Problem> {
-        // In these commands, `#` stands for the number of rows, and `<` for the index of the last one.
-        let (length, columns, command, arguments): (_, &[_], _, &[_]) = match self.kind.as_str() {
-            "string" => return self.read_string(link, name),
-            JSON => return self.read_json(link, name),
-            REDIS_BLOOM | VALKEY_BLOOM => {
-                self.columns = &["Property", "Value"];
-                self.rows = self.cells(items(&link.call(&[b"BF.INFO", name])?));
-                return Ok(());
+    fn show(&mut self, plan: &Plan, reply: &Value, part: &Part) {
+        let (elements, end) = (items(reply), plan.first + plan.rows);
+        let by_position = self.length.filter(|length| end < *length).map(|_| end.to_string());
+        let by_cursor = || elements.first().map(text).filter(|it| *it != "0").map(str::to_owned);
+        let scanned = elements.get(1).map_or(&[][..], items);
+        let (columns, flat, next): (&[_], _, _) = match self.kind.as_str() {
+            "string" => return self.show_string(plan, reply.as_bytes().unwrap_or_default(), part),
+            "stream" => return self.show_stream(plan, elements, part),
+            JSON => {
+                let limit = part.limit(TEXT_BYTES, usize::MAX);
+                let json = reply.as_bytes().unwrap_or_default();
+                self.text = Some(Cell::of(json, limit, false).0);
+                self.is_partial = json.len() > limit || by_position.is_some() || plan.first > 0;
+                self.next = by_position;
+                return;
             }
-            "hash" => ("HLEN", &["Field", "Value"], "HSCAN", &["0", "COUNT", "#"]),
-            "set" => ("SCARD", &["Member"], "SSCAN", &["0", "COUNT", "#"]),
-            "list" => ("LLEN", &["Element"], "LRANGE", &["0", "<"]),
-            "zset" => ("ZCARD", &["Member", "Score"], "ZRANGE", &["0", "<", "WITHSCORES"]),
-            "stream" => ("XLEN", &["ID", "Fields"], "XRANGE", &["-", "+", "COUNT", "#"]),
-            _ => return Err(Problem::Request("The page cannot show values of this type.".into())),
+            "hash" => (&["Field", "Value"], scanned, by_cursor()),
+            "set" => (&["Member"], scanned, by_cursor()),
+            "list" => (&["Element"], elements, by_position),
+            "zset" => (&["Member", "Score"], elements, by_position),
+            _ => (&["Property", "Value"], elements, None),
         };
-        let length = *self.length.insert(count(link, &[length.as_bytes(), name])?);
-        let rows = self.rows_that_fit(length)?;
-        let (number, last) = (rows.to_string(), (rows - 1).to_string());
-        let arguments = arguments.iter().map(|word| match *word {
-            "#" => number.as_bytes(),
-            "<" => last.as_bytes(),
-            word => word.as_bytes(),
-        });
-        let words: Vec<&[u8]> = [command.as_bytes(), name].into_iter().chain(arguments).collect();
-        let reply = link.call(&words)?;
-        self.columns = columns;
-        self.rows = match (self.kind.as_str(), items(&reply)) {
-            ("hash" | "set", [_cursor, elements]) => self.cells(items(elements)),
-            ("stream", entries) => entries.iter().flat_map(|it| self.cells(items(it))).collect(),
-            (_, elements) => self.cells(elements),
-        };
-        self.is_partial = (self.rows.len() as u64) < length;
-        Ok(())
+        let row = |row: &[Value]| row.iter().map(|element| cell(element, part)).collect();
+        self.rows = flat.chunks_exact(columns.len()).map(row).collect();
+        self.is_partial = Some(self.rows.len() as u64) < self.length;
+        (self.columns, self.next) = (columns, next);
     }
 
-    fn read_string(&mut self, link: &mut Link<'_>, name: &[u8]) -> Result<(), Problem> {
-        let length = *self.length.insert(count(link, &[b"STRLEN", name])?);
-        let last = (TEXT_BYTES - 1).to_string();
-        let start = link.call(&[b"GETRANGE", name, b"0", last.as_bytes()])?;
-        self.text = Some(printable(start.as_bytes().unwrap_or_default()));
-        self.is_partial = length > TEXT_BYTES as u64;
-        Ok(())
+    fn show_string(&mut self, plan: &Plan, bytes: &[u8], part: &Part) {
+        let limit = part.limit(TEXT_BYTES, FULL_BYTES);
+        let goes_on = Some(plan.first + bytes.len() as u64) < self.length;
+        if let Some(contents) = Contents::of(bytes, FULL_BYTES).filter(|_| plan.first == 0) {
+            let Contents { absence, stored, fresh_until, version, tags, value } = contents;
+            let value = value.filter(|_| absence.is_none());
+            let unreadable = "Its value is damaged, or too large to be unpacked here.";
+            self.entry = Some(Entry {
+                stored_ms: stored,
+                fresh_until_ms: fresh_until,
+                version: version.to_string(),
+                tags: tags.iter().map(|tag| printable(tag)).collect(),
+                absence: absence.or(value.is_none().then_some(unreadable)),
+            });
+            self.is_partial = value.as_ref().is_some_and(|value| goes_on || value.len() > limit);
+            self.text = value.map(|value| Cell::of(&value, limit, goes_on).0);
+            return;
+        }
+        let (cell, shown) = Cell::of(bytes, limit, goes_on);
+        let end = plan.first + shown as u64;
+        (self.text, self.is_partial) = (Some(cell), Some(shown as u64) < self.length);
+        self.next = (part.is_full && Some(end) < self.length).then(|| end.to_string());
     }
 
-    /// Only an array can be read in part. Any other document is read whole, unless it is too large.
-    fn read_json(&mut self, link: &mut Link<'_>, name: &[u8]) -> Result<(), Problem> {
-        let mut path = ".".to_owned();
-        if self.bytes.is_none_or(|bytes| bytes > ROWS_BYTES) {
-            let lengths = link.call(&[b"JSON.ARRLEN", name, b"$"])?;
-            let length = items(&lengths).first().and_then(Value::as_integer);
-            self.length = length.and_then(|length| u64::try_from(length).ok());
-            let rows = self.rows_that_fit(self.length.unwrap_or(1))?;
-            if let Some(length) = self.length {
-                (path, self.is_partial) = (format!("$[0:{rows}]"), rows < length);
+    /// One row for each field. Only an entry's first row has its ID.
+    fn show_stream(&mut self, plan: &Plan, entries: &[Value], part: &Part) {
+        self.columns = &["ID", "Field", "Value"];
+        for entry in entries {
+            let [id, fields] = items(entry) else { continue };
+            for (at, [field, value]) in items(fields).as_chunks().0.iter().enumerate() {
+                let id = Cell::Whole(if at == 0 { text(id).to_owned() } else { String::new() });
+                self.rows.push(vec![id, cell(field, part), cell(value, part)]);
             }
         }
-        let reply = link.call(&[b"JSON.GET", name, path.as_bytes()])?;
-        let json = reply.as_bytes().unwrap_or_default();
-        // JSON has escapes of its own, and no raw control characters.
-        self.text = Some(String::from_utf8_lossy(json.get(..TEXT_BYTES).unwrap_or(json)).into());
-        self.is_partial |= json.len() > TEXT_BYTES;
-        Ok(())
-    }
-
-    /// Servers send an element only whole, so their mean size decides how many are asked for.
-    fn rows_that_fit(&self, length: u64) -> Result<u64, Problem> {
-        let mean = self.bytes.unwrap_or(0) / length.max(1);
-        if mean > REPLY_BYTES_MAX as u64 {
-            return Err(Problem::Request(format!(
-                "This value can be read only in parts of more than {} MiB. Use larder cli.",
-                REPLY_BYTES_MAX >> 20
-            )));
-        }
-        Ok((ROWS_BYTES / mean.max(1)).clamp(1, ROWS_MAX))
-    }
-
-    /// A flat reply as rows. A scan may return more than it was asked for.
-    fn cells(&self, elements: &[Value]) -> Vec<Vec<String>> {
-        let rows = elements.chunks_exact(self.columns.len().max(1)).zip(0..ROWS_MAX);
-        rows.map(|(row, _)| row.iter().map(cell).collect()).collect()
+        self.is_partial = Some(entries.len() as u64) < self.length;
+        let last = entries.last().filter(|_| self.is_partial && entries.len() as u64 == plan.rows);
+        self.next = last.and_then(|entry| items(entry).first()).map(|id| format!("({}", text(id)));
     }
 }
 
-fn cell(element: &Value) -> String {
-    let bytes = match element {
-        Value::Integer(number) => return number.to_string(),
-        // The fields and values of a stream's entry.
-        Value::Array(parts) => {
-            let parts = parts.iter().filter_map(Value::as_bytes);
-            let joined = parts.flat_map(|part| b" ".iter().chain(part)).skip(1);
-            &joined.take(CELL_BYTES + 1).copied().collect::<Vec<u8>>()
+fn cell(element: &Value, part: &Part) -> Cell {
+    match element {
+        Value::Integer(number) => Cell::Whole(number.to_string()),
+        _ => {
+            Cell::of(
+                element.as_bytes().unwrap_or_default(),
+                part.limit(CELL_BYTES, usize::MAX),
+                false,
+            )
+            .0
         }
-        _ => element.as_bytes().unwrap_or_default(),
-    };
-    match bytes.get(..CELL_BYTES).filter(|start| start.len() < bytes.len()) {
-        Some(start) => printable(start) + "…",
-        None => printable(bytes),
     }
 }
 
-fn count(link: &mut Link<'_>, words: &[&[u8]]) -> Result<u64, Problem> {
-    let number = link.call(words)?.as_integer().and_then(|number| u64::try_from(number).ok());
-    number.ok_or_else(|| Problem::Node("The key has just changed. Try again.".into()))
+fn count(reply: Answer) -> Option<u64> {
+    u64::try_from(reply.ok()?.as_integer()?).ok()
 }

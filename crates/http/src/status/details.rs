@@ -8,44 +8,83 @@ use larder_admin::{Info, Value, slow_log};
 use serde::Serialize;
 
 use super::Replies;
-use crate::history;
+use crate::clients::{self, BusyClient};
 use crate::host::{Host, Viewer};
+use crate::{history, lines, timeline};
 
-/// The commands that each node is asked. Every field of these sections of INFO reaches the page, in `Details::fields`.
-pub const QUESTIONS: [&[&str]; 4] = [
-    &["INFO", "commandstats", "eviction", "keyspace", "regions", "storage", "userstats"],
-    &["LATENCY", "HISTOGRAM"],
+/// The commands that each node is asked. Every field of the first six sections of INFO reaches the page, in `Details::fields`.
+pub const QUESTIONS: [&[&str]; 3] = [
+    &[
+        "INFO",
+        "commandstats",
+        "eviction",
+        "keyspace",
+        "regions",
+        "storage",
+        "userstats",
+        "recent",
+        "timeline",
+        "busyclients",
+    ],
     &["KEYSTATS"],
-    &["SLOWLOG", "GET", "64"],
+    &["SLOWLOG", "GET", "32", GROUPED],
 ];
 
-const SLOW_SHOWN: usize = 20;
+const GROUPED: &str = "GROUPED";
 
 /// Counters are totals since the node's start. The page turns them into rates.
 #[derive(Serialize)]
 pub struct Details {
     run_id: String,
+    /// The connections of applications, or all if the server cannot tell them apart.
     clients: Option<u64>,
-    hits: Option<u64>,
-    misses: Option<u64>,
     requests: Option<u64>,
-    evictions: Option<u64>,
-    /// Error replies other than redirects.
-    errors: Option<u64>,
-    /// The errors that were refusals for lack of memory.
-    oom_errors: u64,
+    http_port: Option<u64>,
+    /// Whether it records a timeline, busy clients and the bandwidth of keys.
+    has_past: bool,
     kept: larder_admin::KeptFigures,
-    /// Requests by the upper bound of their run time in microseconds.
-    latency: Option<BTreeMap<u64, u64>>,
+    memory: Option<Memory>,
     keys: Option<KeyStats>,
-    slow: Vec<SlowCommand>,
+    /// `None` if the node has not given its slow log.
+    slow: Option<Vec<SlowCommand>>,
+    busy_clients: Vec<BusyClient>,
     fields: BTreeMap<String, String>,
+}
+
+/// The parts of `used_memory`, which add up to it.
+#[derive(Serialize)]
+struct Memory {
+    data: u64,
+    backlog: u64,
+    lagging_replicas: u64,
+    connections: u64,
+    other: u64,
+}
+
+impl Memory {
+    fn of(info: &Info) -> Option<Memory> {
+        let mut other = info.number("used_memory")?;
+        let mut take = |name| {
+            let part = info.number(name).unwrap_or(0).min(other);
+            other -= part;
+            part
+        };
+        let [data, backlog, lagging_replicas, connections] = [
+            "used_memory_dataset",
+            "mem_replication_backlog",
+            "mem_clients_slaves",
+            "mem_clients_normal",
+        ]
+        .map(&mut take);
+        Some(Memory { data, backlog, lagging_replicas, connections, other })
+    }
 }
 
 #[derive(Serialize)]
 struct KeyStats {
     hot: Vec<Key>,
     big: Vec<Key>,
+    heavy: Vec<Key>,
     /// The slot and its requests per second.
     hot_slots: Vec<Vec<f64>>,
     /// The first slot, the last slot, requests per second, keys and bytes.
@@ -58,14 +97,19 @@ struct Key {
     name: String,
     db: u8,
     kind: String,
-    /// Requests per second, or bytes.
+    /// Requests per second, bytes, or bytes per second.
     amount: f64,
+    /// The highest amount of the last hour, and its Unix time.
+    peak: Option<(f64, f64)>,
 }
 
 #[derive(Serialize)]
 struct SlowCommand {
+    /// The time and the duration of the worst run.
     time_s: i64,
     micros: i64,
+    count: i64,
+    last_s: i64,
     /// `None` stands for arguments that the viewer may not see.
     words: Vec<Option<String>>,
     client: String,
@@ -79,77 +123,75 @@ pub fn command_name(question: &[&str]) -> String {
     words.copied().collect::<Vec<_>>().join(" ")
 }
 
-/// Whether a node with this INFO has a question's command.
-pub fn is_known(question: &[&str], info: &Info) -> bool {
-    question != ["KEYSTATS"] || info.number("http_port").is_some()
+/// The field came with the timeline and with the grouped slow log.
+fn has_past(info: &Info) -> bool {
+    info.number("application_clients").is_some()
+}
+
+/// A question in the words that a node with this INFO knows. Others would show in its error counts on every refresh.
+pub fn as_known(question: &[&'static str], info: &Info) -> Option<Vec<&'static str>> {
+    let [sections, keys, _] = QUESTIONS;
+    let is_larder = info.number("http_port").is_some();
+    match question {
+        _ if has_past(info) => Some(question.to_vec()),
+        [command @ .., _, GROUPED] => Some([command, &["128"]].concat()),
+        _ if question == sections && is_larder => Some([question, &["history"]].concat()),
+        _ => (question != keys || is_larder).then(|| question.to_vec()),
+    }
+}
+
+/// A node's reply to INFO.
+pub fn info_reply(replies: &Replies) -> &str {
+    let [sections, ..] = replies;
+    sections.as_ref().map_or("", text)
 }
 
 /// A node's reply to KEYSTATS.
 pub fn key_stats_reply(replies: &Replies) -> Option<&Value> {
-    let [_, _, keys, _] = replies;
+    let [_, keys, _] = replies;
     keys.as_ref()
 }
 
 impl Details {
     /// Reads the replies of a node. The viewer's permissions on this node apply to all of them.
     pub fn new(info: &Info, replies: &Replies, host: &dyn Host, viewer: &dyn Viewer) -> Details {
-        let [sections, latency, keys, slow] = replies;
+        let [sections, keys, slow] = replies;
         // A replica counts its primary's writes as its own.
         let is_counted = |name: &str| {
             let name = name.to_ascii_lowercase();
             let is_replicated = info.is_replica() && host.is_replicated(&name);
             !is_replicated && history::is_request(&name)
         };
-        let lines = sections.iter().flat_map(|reply| text(reply).lines());
-        let (commands, fields): (Vec<_>, Vec<_>) = lines
-            .filter_map(|line| line.split_once(':'))
+        let is_past = |line: &str| {
+            [history::LINE, timeline::LINE, clients::LINE].iter().any(|it| line.starts_with(it))
+        };
+        let (commands, fields): (Vec<_>, Vec<_>) = info_reply(replies)
+            .lines()
+            .filter_map(|line| line.split_once(':').filter(|_| !is_past(line)))
             .partition(|(name, _)| name.starts_with("cmdstat_"));
         let calls = commands.into_iter().filter_map(|(name, line)| {
             name.strip_prefix("cmdstat_").filter(|name| is_counted(name))?;
             line.strip_prefix("calls=")?.split(',').next()?.parse::<u64>().ok()
         });
-        let slow =
-            slow.iter().flat_map(slow_log::entries).map(|entry| slow_command(&entry, viewer));
-        let errors = |code: &str| {
-            let count = info.part(&format!("errorstat_{code}"), "count");
-            count.and_then(|count| count.parse::<u64>().ok()).unwrap_or(0)
-        };
+        let slow = slow.as_ref().map(slow_log::entries);
+        let sight = viewer.sight();
+        let busy_clients =
+            lines::read(clients::LINE, info_reply(replies)).filter(|_| sight.clients);
+        let as_seen = |it: BusyClient| BusyClient { user: it.user.filter(|_| sight.users), ..it };
         Details {
             run_id: info.text("run_id").to_owned(),
-            clients: info.number("connected_clients"),
-            hits: info.number("keyspace_hits"),
-            misses: info.number("keyspace_misses"),
-            kept: info.kept(),
-            evictions: info.number("evicted_keys"),
-            errors: info
-                .number("total_error_replies")
-                .map(|all| all.saturating_sub(errors("MOVED")).saturating_sub(errors("ASK"))),
-            oom_errors: errors("OOM"),
+            clients: info.number("application_clients").or(info.number("connected_clients")),
             requests: sections.as_ref().map(|_| calls.fold(0, u64::saturating_add)),
-            latency: latency.as_ref().map(|reply| latencies(reply, is_counted)),
+            http_port: info.number("http_port").filter(|port| *port > 0),
+            has_past: has_past(info) && sections.is_some(),
+            kept: info.kept(),
+            memory: Memory::of(info),
             keys: keys.as_ref().map(|reply| key_stats(reply, viewer)),
-            slow: slow.take(SLOW_SHOWN).collect(),
+            slow: slow.map(|entries| entries.map(|it| slow_command(&it, viewer)).collect()),
+            busy_clients: busy_clients.map(as_seen).collect(),
             fields: fields.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
         }
     }
-}
-
-/// Adds up the cumulative histograms of LATENCY HISTOGRAM.
-fn latencies(reply: &Value, is_counted: impl Fn(&str) -> bool) -> BTreeMap<u64, u64> {
-    let mut all = BTreeMap::new();
-    let whole = |value: &Value| u64::try_from(value.as_integer()?).ok();
-    for [_, command] in items(reply).as_chunks().0.iter().filter(|[name, _]| is_counted(text(name)))
-    {
-        let mut below = 0;
-        for [bound, count] in field(command, "histogram_usec").map_or(&[][..], items).as_chunks().0
-        {
-            let (Some(bound), Some(count)) = (whole(bound), whole(count)) else { continue };
-            let sum: &mut u64 = all.entry(bound).or_default();
-            *sum = sum.saturating_add(count.saturating_sub(below));
-            below = count;
-        }
-    }
-    all
 }
 
 fn key_stats(reply: &Value, viewer: &dyn Viewer) -> KeyStats {
@@ -160,11 +202,14 @@ fn key_stats(reply: &Value, viewer: &dyn Viewer) -> KeyStats {
         let name = field(entry, "key")?.as_bytes()?;
         let db = u8::try_from(field(entry, "db")?.as_integer()?).ok()?;
         let (kind, amount) = (field_text(entry, "type").to_owned(), number(field(entry, amount)?)?);
-        viewer.may_see_key(db, name).then(|| Key { name: printable(name), db, kind, amount })
+        let figure = |name| field(entry, name).and_then(number);
+        let peak = figure("peak-bytes-per-second").zip(figure("peak-time"));
+        viewer.may_see_key(db, name).then(|| Key { name: printable(name), db, kind, amount, peak })
     };
     KeyStats {
         hot: list("hot-keys").filter_map(|entry| key(entry, "requests-per-second")).collect(),
         big: list("big-keys").filter_map(|entry| key(entry, "bytes")).collect(),
+        heavy: list("heavy-keys").filter_map(|entry| key(entry, "bytes-per-second")).collect(),
         hot_slots: rows("hot-slots"),
         ranges: rows("slot-ranges"),
         is_scanned: field(reply, "scan-complete").and_then(Value::as_integer) == Some(1),
@@ -179,6 +224,8 @@ fn slow_command(entry: &slow_log::Entry<'_>, viewer: &dyn Viewer) -> SlowCommand
     SlowCommand {
         time_s: entry.time_s,
         micros: entry.micros,
+        count: entry.count,
+        last_s: entry.last_s,
         words,
         client: printable(entry.client),
         client_name: printable(entry.client_name),
@@ -190,22 +237,4 @@ pub fn number(value: &Value) -> Option<f64> {
     let number =
         value.as_integer().map(|number| number as f64).or_else(|| text(value).parse().ok());
     number.filter(|number| number.is_finite())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn histograms_are_added_up_without_the_uncounted_commands() {
-        let bulk = |text: &str| Value::Bulk(text.into());
-        let command = |name, buckets: &[i64]| {
-            let buckets = Value::Array(buckets.iter().copied().map(Value::Integer).collect());
-            [bulk(name), Value::Array(vec![bulk("histogram_usec"), buckets])]
-        };
-        let reply =
-            [command("get", &[2, 3, 8, 10]), command("set", &[8, 1]), command("info", &[64, 5])];
-        let all = latencies(&Value::Array(reply.concat()), |name| name != "info");
-        assert_eq!(all, BTreeMap::from([(2, 3), (8, 8)]));
-    }
 }

@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 
 use larder_admin::{Access, Pool};
 
+use crate::CLIENT_NAME;
+use crate::host::Viewer;
+
 /// Pools of so many different logins are kept.
 const POOLS_MAX: usize = 4;
 /// A pool is closed at this age, so a password stays in memory only while it is in use, and new certificates take effect.
@@ -18,7 +21,12 @@ pub struct Pools(Mutex<Vec<(Instant, Pool)>>);
 
 impl Pools {
     /// Lends a pool that logs in as `access` says.
-    pub fn with<R>(&self, access: Access, work: impl FnOnce(&mut Pool) -> R) -> R {
+    pub fn with<R>(
+        &self,
+        access: Access,
+        viewer: &dyn Viewer,
+        work: impl FnOnce(&mut Pool) -> R,
+    ) -> R {
         let kept = {
             let mut pools = self.lock();
             let fits = |own: &Access| {
@@ -29,6 +37,7 @@ impl Pools {
         };
         let (created, mut pool) =
             kept.unwrap_or_else(|| (Instant::now(), Pool::new(access, TIMEOUT)));
+        pool.set_name(Some(CLIENT_NAME).filter(|it| viewer.may_run(&["CLIENT", "SETNAME", it])));
         let result = work(&mut pool);
         let mut pools = self.lock();
         pools.insert(0, (created, pool));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use larder_base::time::Millis;
 use larder_commands::Args;
 use larder_forward::queue::Queue;
+use larder_forward::sequence::Sender;
 use larder_net::{Interest, Reactor, ReadOutcome, Stream, Token, WriteOutcome};
 
 use super::codec::{Codec, RespCodec};
@@ -128,8 +129,12 @@ impl Client {
     /// Handles a request of a stream that must not run, and returns true then. See [`larder_forward::sequence`].
     #[inline]
     pub fn intercept(&mut self, args: Args<'_>) -> bool {
-        self.connection.is_node_stream()
-            && self.session.modes.sequence.intercept(args, &mut self.session.out)
+        let is_handled = self.connection.is_node_stream()
+            && self.session.modes.sequence.intercept(args, &mut self.session.out);
+        if is_handled && let Some(sender) = Sender::named_by(args) {
+            self.session.sender = Some(Box::new(sender));
+        }
+        is_handled
     }
 
     /// A client whose socket leads nowhere.

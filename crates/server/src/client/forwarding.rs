@@ -7,6 +7,7 @@ use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_forward::link::Profile;
 use larder_forward::part::{Lane, LinkId, Watched};
+use larder_forward::sequence::Sender;
 use larder_forward::subscriptions::Subscriptions;
 use larder_script::ScriptDigest;
 
@@ -18,6 +19,8 @@ use crate::working_memory::gathering::Gatherer;
 pub struct Forwarding {
     /// The state that its links have on other nodes; `None` before its first forwarded request.
     pub profile: Option<Arc<Profile>>,
+    /// How the other nodes name it in their logs.
+    pub sender: Option<Arc<Sender>>,
     /// The keys that it watches on other nodes.
     pub watch: Option<Box<RemoteWatch>>,
     /// Its subscriptions that other nodes relay. Its links share the set.
@@ -48,6 +51,7 @@ impl Forwarding {
     /// About the bytes that it takes on the heap. The worker's forwarder counts the links themselves.
     pub fn memory(&self) -> usize {
         self.profile.as_ref().map_or(0, |_| 2 * size_of::<Profile>())
+            + self.sender.as_deref().map_or(0, Sender::memory)
             + self.watch.as_ref().map_or(0, |watch| watch.keys.memory())
             + self.subscribed.as_ref().map_or(0, |names| names.memory())
             + self.usual_links.capacity() * size_of::<((Lane, NodeId), LinkId)>()

@@ -15,7 +15,7 @@ use larder_commands::Flags;
 use larder_commands::cost::Estimate;
 use larder_commands::omitted::Omitted;
 use larder_commands::rules::{Rules, Special};
-use larder_forward::sequence::Sequence;
+use larder_forward::sequence::{Sender, Sequence};
 use larder_forward::written::Written;
 use larder_net::PeerAddr;
 use larder_protocol::reply::{Reply, Version};
@@ -55,6 +55,8 @@ pub struct Session {
     pub via: Via,
     /// The number of its stream, if it is one.
     pub stream: Option<u64>,
+    /// The client of another node whose requests it carries, if that node has named it.
+    pub sender: Option<Box<Sender>>,
     /// It comes through a proxy.
     pub is_proxied: bool,
     /// Which requests its port takes.
@@ -356,6 +358,8 @@ pub struct Multi {
     pub queue: Vec<Queued>,
     /// Bytes that they take.
     pub bytes: usize,
+    /// MULTI.INSPECT has begun it, so it only reads.
+    pub is_inspection: bool,
     /// A command was refused: EXEC will refuse all.
     pub broken: bool,
     /// Some command needs memory: EXEC is refused when it is used up.
@@ -418,6 +422,10 @@ pub struct Totals {
     pub counted: u64,
     /// Those between the last two beats.
     pub recent: u64,
+    /// The bytes in both directions that the list of busy clients has counted.
+    pub listed_bytes: u64,
+    /// The keys that the earlier parts of its running invalidation have deleted.
+    pub invalidated: u64,
 }
 
 impl Session {
@@ -428,6 +436,7 @@ impl Session {
             remote,
             via: Via::Direct,
             stream: None,
+            sender: None,
             is_proxied: false,
             port: PortRole::General,
             login: Login {
@@ -580,6 +589,22 @@ impl Session {
     /// Whether the client runs on this machine. Anybody may be behind a proxy.
     pub fn is_local(&self) -> bool {
         self.remote.address.is_local() && !self.is_proxied
+    }
+
+    /// The address and the name of the client that has sent the requests, also if another node has forwarded them.
+    pub fn real_client(&self) -> (String, &[u8]) {
+        match &self.sender {
+            Some(sender) => (sender.address.clone(), &sender.name),
+            None => (self.remote.address.to_string(), &self.name),
+        }
+    }
+
+    /// Whether the other end is neither a server, nor the status page, nor a running `larder cluster` command.
+    pub fn is_application(&self) -> bool {
+        self.via != Via::Link
+            && self.replication.role == Role::Client
+            && self.modes.operator.is_none()
+            && self.name != larder_http::CLIENT_NAME.as_bytes()
     }
 
     /// The name of the client's user.

@@ -59,6 +59,7 @@ impl ClientView<'_> {
             + session.watches.keys.len() * Names::EACH
             + session.watches.bytes
             + session.name.capacity()
+            + session.sender.as_ref().map_or(0, |sender| sender.memory())
             + session.tracker.as_ref().map_or(0, |tracker| tracker.prefixes.memory())
     }
 

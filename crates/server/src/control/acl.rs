@@ -3,6 +3,7 @@
 use larder_acl::{CATEGORIES, Catalog, CommandId, SetError, Users, category};
 use larder_commands::rules::{Rules, Secrets, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
+use larder_http::timeline::{Event, Kind};
 use larder_protocol::reply::Reply;
 
 use super::valkey_fields::client_line;
@@ -11,6 +12,7 @@ use crate::dispatch::runner::{Call, ControlCommand};
 use crate::dispatch::{listings, rights};
 use crate::request::Request;
 use crate::server::{Server, acl_file, users};
+use crate::telemetry::change_log;
 use crate::telemetry::subjects::{REDACTED, Subject};
 
 const SUB: Draft = Command {
@@ -225,6 +227,7 @@ fn set(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         }
     })?;
     user_changes::enact(call, all);
+    note(call, Event::user("was set", args.at(2)));
     call.reply().ok();
     Ok(())
 }
@@ -234,12 +237,17 @@ fn delete(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
         return Err(CommandError::text("ERR The 'default' user cannot be removed"));
     }
     let mut all = Users::clone(&call.runner.server.users.all());
-    let deleted = args.from(2).iter().filter(|name| all.remove(name)).count();
-    if deleted > 0 {
+    let deleted: Vec<_> = args.from(2).iter().filter(|name| all.remove(name)).collect();
+    if !deleted.is_empty() {
         user_changes::enact(call, all);
     }
-    call.reply().count(deleted);
+    deleted.iter().for_each(|name| note(call, Event::user("was deleted", name)));
+    call.reply().count(deleted.len());
     Ok(())
+}
+
+fn note(call: &Call<'_, '_, '_>, event: Event) {
+    call.runner.server.note_event(event.by(change_log::cause(call.session)));
 }
 
 fn user(call: &mut Call<'_, '_, '_>, args: Args<'_>) {
@@ -416,6 +424,7 @@ fn load(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
     })?;
     server.held_settings().note_file_users(&all);
     user_changes::enact(call, crate::server::held_settings::users::over_files(server, all));
+    note(call, Event::new(Kind::Users, "The users were loaded from their file.".to_owned()));
     call.reply().ok();
     Ok(())
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use larder_commands::rules::{Rules, Secrets, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_engine::restrictions::Restriction;
+use larder_http::timeline::Event;
 use larder_settings::Kind;
 
 use super::{ON_ALL_NODES, user_changes};
@@ -23,6 +24,7 @@ use crate::observe;
 use crate::server::held_settings::options::is_secret;
 use crate::server::{Server, acl_file};
 use crate::system::descriptors;
+use crate::telemetry::change_log;
 
 const SUB: Draft = Command {
     flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
@@ -176,6 +178,10 @@ fn set(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         server.durability.aof.note_last_change(super::persistence::modifications(call));
     }
     enact(server, fresh, &changed).map_err(|error| CommandError::new(error.to_string()))?;
+    for row in changed.into_iter().filter_map(options::row) {
+        let event = Event::option(row.name, "was set");
+        server.note_event(event.by(change_log::cause(call.session)));
+    }
     for line in notices {
         crate::system::log::notice(&line);
     }

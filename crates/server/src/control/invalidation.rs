@@ -14,6 +14,7 @@ use larder_commands::cache::selection::Selection;
 use larder_commands::rules::{Forwarding, Route, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_forward::gather::{Answer, Step};
+use larder_http::timeline::Event;
 
 use self::sweep::Sweep;
 use super::all_slots;
@@ -21,6 +22,7 @@ use crate::client::view::ClientView;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::regions::invalidations;
 use crate::server::Server;
+use crate::telemetry::change_log;
 
 /// The command for a part.
 pub const PART: &[u8] = b"CACHE._PART";
@@ -29,6 +31,9 @@ pub const CHECK: &[u8] = b"CHECK";
 
 /// A part then answers with the slots that it has finished, so that `forward-timeout` does not limit the size of a database.
 const PART_TIME: Duration = Duration::from_millis(250);
+
+/// An invalidation that deletes fewer keys of a node is everyday work.
+const MASS_KEYS_MIN: u64 = 100;
 
 const DELETES: Draft = Command {
     flags: Flags::WRITE.or(Flags::NOSCRIPT).or(Flags::NO_MULTI),
@@ -96,9 +101,22 @@ fn invalidate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
             &slots,
             call.runner.now,
         );
+        note_deleted(call, deleted, true);
         call.reply().integer(deleted);
     }
     Ok(())
+}
+
+/// Tells the log and the timeline of a large invalidation once it is complete on this node.
+fn note_deleted(call: &mut Call<'_, '_, '_>, deleted: i64, is_complete: bool) {
+    let keys = std::mem::take(&mut call.session.totals.invalidated) + deleted.unsigned_abs();
+    if !is_complete {
+        call.session.totals.invalidated = keys;
+    } else if keys >= MASS_KEYS_MIN {
+        change_log::record(&change_log::actor(call.session), &format!("invalidated {keys} keys"));
+        let event = Event::invalidation(call.session.db.0, keys);
+        call.runner.server.note_event(event.by(change_log::cause(call.session)));
+    }
 }
 
 fn part(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
@@ -113,11 +131,13 @@ fn part(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError>
         let selection = admit(server, call.client(), args.from(3), call.runner.now)?;
         let earlier = call.session.running.take_unfinished::<Sweep>();
         let earlier = earlier.and_then(|sweep| sweep.within(&served));
+        let wanted = served.len();
         let sweep = earlier.unwrap_or_else(|| Sweep::begin(call, selection, args.from(3), served));
         // The two ends of a migration must each cover all that they are asked for.
         let limit = if step == Step::Owned { PART_TIME } else { Duration::MAX };
         let Some((slots, deleted)) = sweep.resume(call, limit)? else { return Ok(()) };
         invalidations::record(&server.node, call.session.db, selection, &slots, call.runner.now);
+        note_deleted(call, deleted, slots.len() == wanted);
         all_slots::reply(call, &Answer::Covers(slots, &deleted.to_be_bytes()))
     })
 }

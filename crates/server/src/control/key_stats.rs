@@ -1,5 +1,9 @@
 //! KEYSTATS: hot keys, big keys, the load of the slots, and samples of keys and events. The status page asks every node with it.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use larder_acl::User;
 use larder_base::sort::CompactSort;
 use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
@@ -8,9 +12,10 @@ use larder_store::DbIndex;
 
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::observe::key_scan;
+use crate::server::masks::Masks;
 use crate::server::users::may_see_key;
 use crate::system::clock::Instant;
-use crate::telemetry::big_keys::{RANGE_SLOTS, Sizes};
+use crate::telemetry::big_keys::{RANGE_SLOTS, SampledKey, Sizes};
 use crate::telemetry::key_events::{Kind, SAMPLE_MAX};
 
 /// The most entries in a list of keys or slots.
@@ -24,7 +29,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
         since: "0.1.0",
         flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
-        summary: "Estimates the hottest keys, the largest keys, and the load of the slots.",
+        summary: "Estimates the hottest keys, the largest keys, the bandwidth of keys, and the load of the slots.",
         usage: "[SAMPLE keys events]",
         ..Command::control(Group::Server)
             .with(Rules::LOCAL.and(Special::NamesKeys).and(Special::Reveals).stands_for(&["scan"]))
@@ -45,82 +50,123 @@ fn key_stats(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
     Ok(())
 }
 
-/// Up to so many keys and events, without those that the user may not read.
+/// What the caller may see of the names of keys.
+struct Sight {
+    user: Option<Arc<User>>,
+    masks: Option<Masks>,
+}
+
+impl Sight {
+    fn of(call: &Call<'_, '_, '_>) -> Sight {
+        let (server, user) = (call.runner.server, call.session.login.user.clone());
+        let masks = user.as_ref().and_then(|it| Masks::of(server, it, || key_scan::sample(server)));
+        Sight { user, masks }
+    }
+
+    /// The name, its mask, or nothing.
+    fn name<'n>(&self, db: DbIndex, name: &'n [u8]) -> Option<Cow<'n, [u8]>> {
+        match self.user.as_ref().is_none_or(|user| may_see_key(user, Some(db), name)) {
+            true => Some(Cow::Borrowed(name)),
+            false => self.masks.as_ref().map(|masks| Cow::Owned(masks.apply(name))),
+        }
+    }
+
+    /// Writes an array of up to `most` items that the caller may see. `key` gives the key of an item.
+    fn list<'i, T>(
+        &self,
+        reply: &mut Reply<'_>,
+        (items, most): (&'i [T], usize),
+        key: impl Fn(&'i T) -> (DbIndex, &'i Vec<u8>),
+        write: impl Fn(&mut Reply<'_>, &T, &[u8]),
+    ) {
+        let named = items.iter().filter_map(|it| Some((it, self.name(key(it).0, key(it).1)?)));
+        let named: Vec<_> = named.take(most).collect();
+        reply.array(named.len());
+        named.iter().for_each(|(item, name)| write(reply, item, name));
+    }
+}
+
+/// Up to so many keys and events, and the large keys.
 fn samples(call: &mut Call<'_, '_, '_>, keys: usize, events: usize) {
-    let (server, user) = (call.runner.server, call.session.login.user.clone());
-    let is_visible = |db: DbIndex, name: &[u8]| {
-        user.as_ref().is_none_or(|user| may_see_key(user, Some(db), name))
-    };
+    let (server, sight) = (call.runner.server, Sight::of(call));
     let sample = if keys > 0 { key_scan::sample(server) } else { None };
     let drawn = sample.as_ref().map_or(&[][..], |it| it.keys.get(..keys).unwrap_or(&it.keys));
+    let large = sample.as_ref().map_or(&[][..], |it| &it.large);
     let recent = server.node.key_stats.events.read(events, Instant::now());
     server.node.key_stats.hot.serve_events(true);
 
     let mut reply = call.reply();
-    reply.map(4);
+    reply.map(5);
     reply.bulk(b"key-weight");
     match &sample {
         Some(sample) => reply.double(sample.population as f64 / drawn.len().max(1) as f64),
         None => reply.null(),
     }
-    reply.bulk(b"keys");
-    let visible: Vec<_> = drawn.iter().filter(|key| is_visible(key.db, &key.name)).collect();
-    reply.array(visible.len());
-    for key in visible {
-        reply.array(5);
-        reply.bulk(&key.name);
-        reply.count(key.db.0.into());
-        reply.count(key.bytes);
-        reply.count(key.has_ttl.into());
-        reply.integer(key.idle_seconds.and_then(|idle| idle.try_into().ok()).unwrap_or(-1));
+    for (field, keys) in [("keys", drawn), ("large-keys", large)] {
+        reply.bulk(field.as_bytes());
+        sight.list(&mut reply, (keys, usize::MAX), |key| (key.db, &key.name), write_sampled);
     }
     reply.bulk(b"seconds");
     reply.double(recent.seconds);
     reply.bulk(b"events");
-    let visible: Vec<_> = recent.events.iter().filter(|it| is_visible(it.db, &it.name)).collect();
-    reply.array(visible.len());
-    for event in visible {
-        reply.array(4);
-        reply.bulk(&event.name);
-        reply.count(event.db.0.into());
-        reply.bulk(match event.kind {
-            Kind::Hit => b"hit",
-            Kind::Miss => b"miss",
-            Kind::Eviction => b"eviction",
-        });
-        reply.integer(event.weight.try_into().unwrap_or(i64::MAX));
-    }
+    let events = (&*recent.events, usize::MAX);
+    sight.list(
+        &mut reply,
+        events,
+        |it| (it.db, &it.name),
+        |reply, event, name| {
+            reply.array(4);
+            reply.bulk(name);
+            reply.count(event.db.0.into());
+            reply.bulk(match event.kind {
+                Kind::Hit => b"hit",
+                Kind::Miss => b"miss",
+                Kind::Eviction => b"eviction",
+            });
+            reply.integer(event.weight.try_into().unwrap_or(i64::MAX));
+        },
+    );
+}
+
+fn write_sampled(reply: &mut Reply<'_>, key: &SampledKey, name: &[u8]) {
+    reply.array(5);
+    reply.bulk(name);
+    reply.count(key.db.0.into());
+    reply.count(key.bytes);
+    reply.count(key.has_ttl.into());
+    reply.integer(key.idle_seconds.and_then(|idle| idle.try_into().ok()).unwrap_or(-1));
 }
 
 fn estimates(call: &mut Call<'_, '_, '_>) {
-    let server = call.runner.server;
+    let (server, sight) = (call.runner.server, Sight::of(call));
     let (rates, sizes) = (server.node.key_stats.hot.read(Instant::now()), key_scan::read(server));
-    let user = call.session.login.user.clone();
-    let is_visible = |db: DbIndex, name: &[u8]| {
-        user.as_ref().is_none_or(|user| may_see_key(user, Some(db), name))
-    };
-    let hot = rates.keys.iter().filter(|key| is_visible(key.db, &key.name)).take(LISTED_MAX);
-    let big = sizes.keys.iter().filter(|key| is_visible(key.db, &key.name)).take(LISTED_MAX);
-    let (hot, big): (Vec<_>, Vec<_>) = (hot.collect(), big.collect());
 
     let mut reply = call.reply();
-    reply.map(6);
+    reply.map(7);
     reply.bulk(b"hot-keys");
-    reply.array(hot.len());
-    for key in hot {
-        begin_key(&mut reply, 3, key.db, &key.name);
-        reply.bulk(b"requests-per-second");
-        reply.double(rounded(key.rate));
-    }
+    sight.list(
+        &mut reply,
+        (&rates.keys, LISTED_MAX),
+        |it| (it.db, &it.name),
+        |reply, key, name| {
+            begin_key(reply, 3, key.db, name);
+            reply.bulk(b"requests-per-second");
+            reply.double(rounded(key.rate));
+        },
+    );
     reply.bulk(b"big-keys");
-    reply.array(big.len());
-    for key in big {
-        begin_key(&mut reply, 4, key.db, &key.name);
-        reply.bulk(b"type");
-        reply.bulk(key.kind.as_bytes());
-        reply.bulk(b"bytes");
-        reply.count(key.bytes);
-    }
+    sight.list(
+        &mut reply,
+        (&sizes.keys, LISTED_MAX),
+        |it| (it.db, &it.name),
+        |reply, key, name| {
+            begin_key(reply, 4, key.db, name);
+            reply.bulk(b"type");
+            reply.bulk(key.kind.as_bytes());
+            reply.bulk(b"bytes");
+            reply.count(key.bytes);
+        },
+    );
     reply.bulk(b"hot-slots");
     write_hot_slots(&mut reply, &rates.slots);
     reply.bulk(b"slot-ranges");
@@ -129,6 +175,22 @@ fn estimates(call: &mut Call<'_, '_, '_>) {
     reply.count(sizes.is_complete.into());
     reply.bulk(b"sample-max");
     reply.count(SAMPLE_MAX);
+    reply.bulk(b"heavy-keys");
+    let heavy = (&*rates.heavy, LISTED_MAX);
+    sight.list(
+        &mut reply,
+        heavy,
+        |(it, _)| (it.db, &it.name),
+        |reply, (key, peak), name| {
+            begin_key(reply, 5, key.db, name);
+            reply.bulk(b"bytes-per-second");
+            reply.double(key.rate.round());
+            reply.bulk(b"peak-bytes-per-second");
+            reply.double(peak.value.max(key.rate).round());
+            reply.bulk(b"peak-time");
+            reply.integer(peak.at.0 / 1000);
+        },
+    );
 }
 
 fn begin_key(reply: &mut Reply<'_>, fields: usize, db: DbIndex, name: &[u8]) {

@@ -6,8 +6,6 @@ use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, KeySpec}
 use super::named;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::observe;
-use crate::observe::memory::{beyond_backlog, kept_for_replicas};
-use crate::observe::persistence::unwritten;
 use crate::observe::sampled::{self, ProcessMemory};
 use crate::observe::snapshot::{Memory, Snapshot, TABLE_BYTES_PER_KEY, percent, ratio};
 
@@ -117,14 +115,12 @@ fn stats(call: &mut Call<'_, '_, '_>) {
     add("peak.allocated", Figure::Bytes(peak));
     add("total.allocated", Figure::Bytes(used));
     add("startup.allocated", Figure::Bytes(startup));
-    let backlog = kept_for_replicas(&snapshot).min(snapshot.options.repl_backlog_size);
-    add("replication.backlog", Figure::Bytes(backlog));
-    let alone = !snapshot.server.replication.replicas.is_empty();
-    add("clients.slaves", Figure::Bytes(if alone { beyond_backlog(&snapshot) } else { 0 }));
+    add("replication.backlog", Figure::Bytes(memory.backlog));
+    add("clients.slaves", Figure::Bytes(memory.for_replicas));
     add("clients.normal", Figure::Bytes(snapshot.clients.bytes));
     add("cluster.links", Figure::Bytes(0));
-    let unwritten = usize::try_from(unwritten(&snapshot)).unwrap_or(usize::MAX);
-    add("aof.buffer", Figure::Bytes(unwritten));
+    add("aof.buffer", Figure::Bytes(memory.for_aof));
+    add("working.other", Figure::Bytes(memory.other_working));
     for nothing in ["lua.caches", "functions.caches"] {
         add(nothing, Figure::Bytes(0));
     }

@@ -6,8 +6,10 @@ use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use super::named;
 use crate::dispatch::listings;
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::observe::key_scan;
 use crate::pubsub::Address;
-use crate::telemetry::commandlog::CommandLog;
+use crate::server::masks::Masks;
+use crate::telemetry::commandlog::{CommandLog, Remarkable};
 
 const ADMIN: Flags = Flags::ADMIN.or(Flags::LOADING).or(Flags::STALE);
 const BASE: Draft = Command { arity: -2, complexity: "Depends on subcommand.", ..SUB };
@@ -55,8 +57,8 @@ const SLOWLOG: &[Command] = &[
         arity: -2,
         since: "2.2.12",
         complexity: "O(N) where N is the number of entries returned",
-        summary: "Returns the newest entries of the slow log.",
-        usage: "[count]",
+        summary: "Returns the newest entries of the slow log, or the worst and the newest of its different commands.",
+        usage: "[count [GROUPED]]",
         ..LOG.with(Rules::LOCAL.and(Special::Reveals))
     },
     Command {
@@ -112,6 +114,12 @@ fn slowlog(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
     let what = named(args, SLOWLOG);
     let count = match (what, args.len()) {
         ("get", 3) => count(args)?,
+        ("get", 4) if args.is(3, "GROUPED") => {
+            let [slow, ..] = &call.runner.server.logs;
+            let groups = slow.grouped(count(args)?).into_iter();
+            list(call, groups.map(|it| (it.worst, Some((it.count, it.last_s)))).collect());
+            return Ok(());
+        }
         ("get", 4..) => return Err(super::bad_subcommand(args)),
         _ => 10,
     };
@@ -148,30 +156,47 @@ fn count(args: Args<'_>) -> Result<usize, CommandError> {
 }
 
 fn answer(call: &mut Call<'_, '_, '_>, log: &CommandLog, what: &str, count: usize) {
-    let confined = listings::confined_user(call.runner.server, call.session);
-    let mut reply = call.reply();
     match what {
-        "len" => reply.count(log.len()),
+        "len" => call.reply().count(log.len()),
         "reset" => {
             log.clear();
-            reply.ok();
+            call.reply().ok();
         }
-        _ => {
-            let entries = log.newest(count);
-            reply.array(entries.len());
-            for mut entry in entries {
-                if let Some(user) = &confined {
-                    listings::redact(user, &entry.subjects, &mut entry.args);
+        _ => list(call, log.newest(count).into_iter().map(|entry| (entry, None)).collect()),
+    }
+}
+
+/// An entry that stands for a group goes on with the group's size and the time of its newest entry.
+fn list(call: &mut Call<'_, '_, '_>, entries: Vec<(Remarkable, Option<(usize, i64)>)>) {
+    let server = call.runner.server;
+    let confined = listings::confined_user(server, call.session);
+    let masks =
+        confined.as_ref().and_then(|user| Masks::of(server, user, || key_scan::sample(server)));
+    let mut reply = call.reply();
+    reply.array(entries.len());
+    for (mut entry, group) in entries {
+        if let Some(user) = &confined {
+            let words = entry.args.clone();
+            listings::redact(user, &entry.subjects, &mut entry.args);
+            for (at, masks) in entry.subjects.keys().filter_map(|at| Some((at, masks.as_ref()?))) {
+                if let Some((shown, key)) = entry.args.get_mut(at).zip(words.get(at))
+                    && shown != key
+                {
+                    *shown = masks.apply(key);
                 }
-                reply.array(6);
-                reply.integer(entry.id);
-                reply.integer(entry.at_s);
-                reply.integer(entry.amount);
-                reply.array(entry.args.len());
-                entry.args.iter().for_each(|arg| reply.bulk(arg));
-                reply.bulk(entry.peer.as_bytes());
-                reply.bulk(&entry.name);
             }
+        }
+        reply.array(if group.is_some() { 8 } else { 6 });
+        reply.integer(entry.id);
+        reply.integer(entry.at_s);
+        reply.integer(entry.amount);
+        reply.array(entry.args.len());
+        entry.args.iter().for_each(|arg| reply.bulk(arg));
+        reply.bulk(entry.peer.as_bytes());
+        reply.bulk(&entry.name);
+        if let Some((count, last_s)) = group {
+            reply.count(count);
+            reply.integer(last_s);
         }
     }
 }

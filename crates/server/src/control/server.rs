@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use larder_commands::rules::{Forwarding, Merge, Replay, Rules, Special, Touches};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
+use larder_http::timeline::{Event, Kind};
 use larder_store::DbIndex;
 
 use super::config::config;
@@ -18,6 +19,7 @@ use crate::regions::invalidations;
 use crate::regions::setup::refuse_in_region;
 use crate::server::shutdown;
 use crate::server::shutdown_state::ShutdownOptions;
+use crate::telemetry::change_log;
 
 const BASE: Draft = Command { ..Command::control(Group::Server) };
 const OPEN: Flags = Flags::LOADING.or(Flags::STALE);
@@ -196,9 +198,10 @@ pub(super) fn flush(
     // As Redis with lazyfree-lazy-user-flush yes, the default of Valkey 8.
     let at_once = args.is(1, "SYNC");
     let count = if all { server.node.engine.keyspace.databases() } else { 1 };
+    let mut removed = 0;
     for number in 0..count {
         let db = if all { DbIndex(u8::try_from(number).unwrap_or(0)) } else { call.session.db };
-        call.runner.stats.dirty += databases::flush_unshared(server, db, call.runner.now, at_once);
+        removed += databases::flush_unshared(server, db, call.runner.now, at_once);
         if records_each {
             record::record_request(server.node.engine.effect_log(), db, Args::new(&[b"FLUSHDB"]));
         }
@@ -206,6 +209,9 @@ pub(super) fn flush(
         // Consumers of a stream that went hear of it.
         call.runner.ready.extend(server.node.engine.blocked.waited_for(db));
     }
+    call.runner.stats.dirty += removed;
+    let event = Event::flush((!all).then_some(call.session.db.0), removed);
+    server.note_event(event.by(change_log::cause(call.session)));
     databases::tell_flushed(&server.node.engine);
     // First of all: the file names the place in the history that its data is.
     if !records_each {
@@ -267,6 +273,8 @@ fn swapdb(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
     [a, b].into_iter().for_each(|db| server.node.engine.import_guards.note_write(db, None));
     databases::swap(&server.node.engine, a, b, call.runner.now, call.runner.ready);
     call.runner.stats.dirty += 1;
+    let event = Event::new(Kind::Flush, format!("Databases {} and {} were swapped.", a.0, b.0));
+    server.note_event(event.by(change_log::cause(call.session)));
     record::record_request(server.node.engine.effect_log(), call.session.db, args);
     call.reply().ok();
     Ok(())
@@ -320,6 +328,7 @@ fn info(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError>
         return Ok(());
     }
     let mut text = info::text(&observe::snapshot(call), args);
+    observe::past::append(&mut text, call.runner.server, call.session, args);
     if call.session.via == Via::Forwarding {
         text = super::lone_primary::info(call, &text);
     }

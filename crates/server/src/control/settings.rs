@@ -208,6 +208,7 @@ fn caller(call: &Call<'_, '_, '_>) -> Caller {
         user: call.session.username().to_vec(),
         address: call.session.remote.address.clone(),
         actor: change_log::actor(call.session),
+        cause: change_log::cause(call.session),
     }
 }
 

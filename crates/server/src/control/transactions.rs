@@ -58,7 +58,21 @@ pub const COMMANDS: &[ControlCommand] = &[
                     .and(Special::BesideScript),
             )
         },
-        multi,
+        |call, _| begin(call, false),
+    ),
+    ControlCommand::new(
+        Command {
+            name: "multi.inspect",
+            since: "0.8.0",
+            summary: "Internal: begins a transaction of reads for the status page. It needs only the rights of those reads.",
+            ..BASE.with(
+                Rules::LOCAL
+                    .and(Special::NotQueued)
+                    .and(Special::BesideScript)
+                    .and(Special::NeedsNoRight),
+            )
+        },
+        |call, _| begin(call, true),
     ),
     ControlCommand::new(
         Command {
@@ -114,11 +128,11 @@ pub const COMMANDS: &[ControlCommand] = &[
     ),
 ];
 
-fn multi(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
+fn begin(call: &mut Call<'_, '_, '_>, is_inspection: bool) -> Result<(), CommandError> {
     if call.session.multi.is_some() {
         return Err(CommandError::text("ERR MULTI calls can not be nested"));
     }
-    call.session.multi = Some(Multi::default());
+    call.session.multi = Some(Multi { is_inspection, ..Multi::default() });
     call.reply().ok();
     Ok(())
 }
@@ -185,7 +199,20 @@ fn unwatch(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError>
     Ok(())
 }
 
+/// An inspection is no use of the cache, so it neither counts as hits or misses nor protects its keys from eviction.
 fn exec(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
+    if !call.session.multi.as_ref().is_some_and(|multi| multi.is_inspection) {
+        return run_queue(call);
+    }
+    let counts = (call.runner.stats.hits, call.runner.stats.misses);
+    let no_touch = std::mem::replace(&mut call.session.modes.no_touch, true);
+    let result = run_queue(call);
+    (call.runner.stats.hits, call.runner.stats.misses) = counts;
+    call.session.modes.no_touch = no_touch;
+    result
+}
+
+fn run_queue(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
     let Some(mut multi) = call.session.multi.take() else {
         return Err(CommandError::text("ERR EXEC without MULTI"));
     };

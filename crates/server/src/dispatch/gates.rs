@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use larder_base::limits;
 use larder_base::time::Millis;
 use larder_commands::rules::Special;
-use larder_commands::{Args, CommandError, Flags};
+use larder_commands::{Args, CommandError, Flags, Group};
 use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_engine::restrictions::Restriction;
@@ -317,7 +317,14 @@ impl CommandRunner<'_> {
             }
         }
         self.stats.errors += 1;
-        if let Some(meter) = session.meter().filter(|_| matches!(rejection, Rejection::Error(_))) {
+        let is_probe = entry.is_some_and(|entry| {
+            let command = entry.command;
+            let is_unknown = !command.subcommands.is_empty() && command.subcommand(args).is_none();
+            is_unknown && command.group == Group::Connection
+        });
+        self.stats.probes += u64::from(is_probe);
+        let is_rejected = matches!(rejection, Rejection::Error(_)) && !is_probe;
+        if let Some(meter) = session.meter().filter(|_| is_rejected) {
             meter.usage().rejected_requests.fetch_add(1, Ordering::Relaxed);
         }
         if let Some(multi) = &mut session.multi {

@@ -16,10 +16,11 @@ use crate::telemetry::commandlog::{self, ARG_BYTES_MAX};
 use crate::telemetry::monitor::Redactor;
 use crate::telemetry::subjects::{Subject, Subjects};
 
-/// The session's user, if its listings are filtered.
+/// The session's user, if its listings are filtered. Masks would be in vain beside a slow log with whole names.
 pub fn confined_user(server: &Server, session: &Session) -> Option<Arc<User>> {
-    let is_confined = session.login.is_limited && server.node.config().acl_filter_listings;
-    session.login.user.as_ref().filter(|_| is_confined).cloned()
+    let user = session.login.user.as_ref().filter(|_| session.login.is_limited)?;
+    (server.node.config().acl_filter_listings || server.users.sees_masks(user))
+        .then(|| Arc::clone(user))
 }
 
 /// The keys of the selected database that a listing may show; `None` stands for all.
@@ -94,9 +95,11 @@ pub fn redactor(server: &Server, session: &Session) -> Option<Redactor> {
     let name = session.username().to_vec();
     let server = Arc::downgrade(&server.myself()?);
     Some(Box::new(move |command, args, db| {
-        let server = server.upgrade().filter(|it| it.node.config().acl_filter_listings)?;
+        let server = server.upgrade()?;
         let user = server.users.all().find(&name).cloned();
-        if user.as_ref().is_some_and(|user| user.is_unlimited()) {
+        let is_confined = server.node.config().acl_filter_listings
+            || user.as_ref().is_some_and(|user| server.users.sees_masks(user));
+        if !is_confined || user.as_ref().is_some_and(|user| user.is_unlimited()) {
             return None;
         }
         let subjects = Subjects::of(command, args, db, args.len());

@@ -16,6 +16,10 @@ use crate::server::leaving::forget_watches;
 pub const BROKEN: CommandError =
     CommandError::text("EXECABORT Transaction discarded because of previous errors.");
 
+/// The reply to a command that an inspection may not contain.
+pub const NOT_A_READ: CommandError =
+    CommandError::text("ERR Only commands that read keys may follow MULTI.INSPECT");
+
 /// Queues a request, which has these flags.
 pub fn queue(engine: &Engine, session: &mut Session, request: &Request<'_>, flags: Flags) {
     let (entry, args) = (request.entry, request.args);

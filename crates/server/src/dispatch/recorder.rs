@@ -47,6 +47,16 @@ pub struct CompletedCommand<'r> {
     pub omitted: usize,
 }
 
+impl CompletedCommand<'_> {
+    /// The bytes of its arguments and of its reply.
+    #[inline(always)]
+    fn bytes(&self) -> [u64; 2] {
+        // The arguments lie in memory, so the sum of their lengths cannot wrap.
+        let asked = self.args.all().iter().fold(0, |sum: usize, arg| sum.wrapping_add(arg.len()));
+        [asked as u64, (self.reply.len() + self.omitted) as u64]
+    }
+}
+
 impl CommandRecorder<'_> {
     /// Enters a command of this client.
     pub fn enter(&mut self, session: &Session, ran: &CompletedCommand<'_>) {
@@ -57,7 +67,7 @@ impl CommandRecorder<'_> {
     #[inline(always)]
     pub fn enter_inlined(&mut self, session: &Session, ran: &CompletedCommand<'_>) {
         self.stats.commands += 1;
-        if self.server.node.key_stats.hot.looks_at(self.stats.commands) {
+        if self.server.node.key_stats.hot.looks_at(self.stats.command_number()) {
             self.count_keys(session, *ran);
         }
         if let Some(stats) = self.commands.get_mut(ran.entry.number(ran.args)) {
@@ -66,9 +76,11 @@ impl CommandRecorder<'_> {
         if ran.failed {
             self.count_error(session, ran.reply);
         }
-        // The arguments lie in memory, so the sum of their lengths cannot wrap.
-        let asked = ran.args.all().iter().fold(0, |sum: usize, arg| sum.wrapping_add(arg.len()));
-        let sizes = [ran.nanos / 1000, asked as u64, (ran.reply.len() + ran.omitted) as u64];
+        let [asked, answered] = ran.bytes();
+        if asked.wrapping_add(answered) >= hot_keys::LARGE_BYTES {
+            self.count_large(session, *ran);
+        }
+        let sizes = [ran.nanos / 1000, asked, answered];
         let mut logs = self.server.logs.iter().zip(sizes);
         // A delay that is noted takes milliseconds.
         if (ran.nanos >= 1_000_000 || logs.any(|(log, amount)| log.wants(amount)))
@@ -93,7 +105,7 @@ impl CommandRecorder<'_> {
         let (hot, events) = (&self.server.node.key_stats.hot, &self.server.node.key_stats.events);
         let only_lookup = if events.is_on() { lookups::only_lookup(self.stats) } else { None };
         let (is_sampled, by_slot) =
-            (hot.samples(self.stats.commands), self.server.node.key_stats.slots.is_on());
+            (hot.samples(self.stats.command_number()), self.server.node.key_stats.slots.is_on());
         if !(is_sampled || by_slot) || ran.entry.command.group == Group::Scripting {
             return;
         }
@@ -109,10 +121,24 @@ impl CommandRecorder<'_> {
                 );
             }
             let routed = |at: Located| Located { slot: at.slot & mask, ..at };
-            hot.count(session.db, request.keys.iter().map(|key| (key.name, routed(key.at))));
+            let keys = request.keys.iter().map(|key| (key.name, routed(key.at)));
+            hot.count(session.db, keys, ran.bytes().iter().sum());
         }
         if by_slot {
             self.count_for_slot(&ran, &request, mask);
+        }
+    }
+
+    /// Counts a large request or reply for the bandwidth of its keys.
+    #[cold]
+    fn count_large(&self, session: &Session, ran: CompletedCommand<'_>) {
+        let (node, bytes) = (&self.server.node, ran.bytes().iter().sum());
+        if ran.entry.command.group != Group::Scripting
+            && node.key_stats.hot.samples_large(self.stats.command_number(), bytes)
+        {
+            let request = Request::resolve(&node.engine.keyspace, ran.entry, ran.args, None);
+            let keys = request.keys.iter().map(|key| (key.name, key.at));
+            node.key_stats.hot.count_large(session.db, keys, bytes);
         }
     }
 
@@ -120,7 +146,7 @@ impl CommandRecorder<'_> {
     fn count_reads(&self, session: &Session, request: &Request<'_>, results: &[Kind]) {
         let stats = &self.server.node.key_stats;
         let step = results.len().div_ceil(hot_keys::KEYS_MAX).max(1);
-        let first = usize::try_from(self.stats.commands % step as u64).unwrap_or(0);
+        let first = usize::try_from(self.stats.command_number() % step as u64).unwrap_or(0);
         for (key, kind) in request.keys.iter().zip(results).skip(first).step_by(step) {
             stats.events.count_read(session.db, key.name, *kind, stats.hot.weight() * step as u64);
         }
@@ -156,8 +182,8 @@ impl CommandRecorder<'_> {
             if log.wants(amount.unsigned_abs()) {
                 let short =
                     crate::telemetry::commandlog::logged(ran.entry.command, ran.args, session.db);
-                let peer = session.remote.address.to_string();
-                log.add(self.now.0 / 1000, amount, short, peer, &session.name);
+                let (peer, name) = session.real_client();
+                log.add(self.now.0 / 1000, amount, short, peer, name);
             }
         }
         let fast = ran.entry.command.flags.has(Flags::FAST);

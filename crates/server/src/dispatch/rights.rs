@@ -95,6 +95,9 @@ pub fn check_request(
                 return Ok(());
             }
             let queued = client.session.multi.as_ref();
+            if request.entry.is_exec && queued.is_some_and(|multi| multi.is_inspection) {
+                return Ok(());
+            }
             let db = queued.and_then(|multi| multi.selected).unwrap_or(client.session.db);
             judge_sent(&server.node.engine, client, user, request, db).map_err(|refusal| {
                 let context = if queued.is_some() { MULTI } else { TOP_LEVEL };
@@ -286,7 +289,8 @@ impl<'b> Needs<'b> {
     fn call<'a>(&'a self, entry: Entry, args: Args<'a>) -> Call<'a> {
         Call {
             command: CommandId(entry.number(args)),
-            is_free: entry.command.row(args).flags.has(Flags::NO_AUTH),
+            is_free: entry.command.row(args).flags.has(Flags::NO_AUTH)
+                || entry.command.rules.has(Special::NeedsNoRight),
             argument: match entry.command.subcommand(args) {
                 Some(_) => args.get(2).filter(|_| args.len() == 3),
                 None => args.get(1),

@@ -88,8 +88,13 @@ impl CommandRunner<'_> {
         };
         let queues = session.multi.is_some() && !entry.command.rules.has(Special::NotQueued);
         if queues {
-            let (start, wanted) = (session.out.len(), session.takes_reply());
             let mut flags = gates::flags_of(entry, args);
+            if !flags.has(Flags::READONLY)
+                && session.multi.as_ref().is_some_and(|multi| multi.is_inspection)
+            {
+                return self.turn_away(session, args, queue::NOT_A_READ.into());
+            }
+            let (start, wanted) = (session.out.len(), session.takes_reply());
             // EXEC is judged like a write, then.
             if declares_writes(
                 &self.server.node.scripts.known,

@@ -14,6 +14,7 @@ use larder_forward::join::{Join, Plan};
 use larder_forward::link::Profile;
 use larder_forward::part::{Absence, Lane, Part, Watched};
 use larder_forward::request::Merge;
+use larder_forward::sequence::Sender;
 use larder_forward::subscriptions::EVENTS_OPTION;
 use larder_forward::transaction::script_flushes;
 use larder_forward::{frame, info};
@@ -116,7 +117,11 @@ impl Forwarder {
 
     /// Gives a client its profile, or renews one that a command beside a slow script or on the usual port has outdated.
     pub(super) fn update_profile(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) {
-        let session = &client.session;
+        let (session, sender) = (&client.session, &mut client.connection.forwarding.sender);
+        if !sender.as_ref().is_some_and(|it| it.is_named(&session.name)) {
+            let address = session.remote.address.to_string();
+            *sender = Some(Arc::new(Sender::new(address.as_bytes(), &session.name)));
+        }
         let is_current = |profile: &Arc<Profile>| {
             profile.user.as_deref() == Some(session.username())
                 && profile.is_resp3 == (session.version == Version::Resp3)

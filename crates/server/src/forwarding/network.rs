@@ -159,6 +159,9 @@ impl Network for ClientNetwork<'_> {
             if link.is_stream() { self.view.patience_ms.saturating_sub(left).max(0) } else { 0 };
         let carries_requests = matches!(part.lane, Lane::Shared | Lane::Private);
         link.want_sequence(uses_one_shard && carries_requests);
+        if let Some(sender) = &self.state.sender {
+            link.set_sender(sender);
+        }
         link.send((self.token, ticket), part, asks, self.turn.now.saturating_add(-spent));
         self.state.uses_plain_links |=
             !link.is_stream() && !matches!(part.lane, Lane::Urgent | Lane::Census);

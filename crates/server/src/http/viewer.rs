@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering;
 use larder_acl::User;
 use larder_commands::Args;
 use larder_http::metrics::Sample;
-use larder_http::{Login, Proof, Viewer};
+use larder_http::timeline::Sight;
+use larder_http::{Login, Proof, Viewer, masks};
 use larder_net::CertificateField;
 use larder_net::tls::certificate_names;
 use larder_protocol::response::Value;
@@ -71,9 +72,27 @@ fn note_wrong_password(server: &Server, username: &[u8], login: &Login<'_>) {
     server.users.log.refused_http_logins.fetch_add(1, Ordering::Relaxed);
 }
 
+impl UserView {
+    fn is_own_mask(&self, name: &[u8]) -> bool {
+        masks::parts(name).is_some() && self.server.users.sees_masks(&self.user)
+    }
+}
+
 impl Viewer for UserView {
     fn proof(&self) -> Proof {
         self.proof
+    }
+
+    fn name(&self) -> &[u8] {
+        self.user.name()
+    }
+
+    fn sight(&self) -> Sight {
+        let users = &self.server.users;
+        Sight {
+            users: users.may_list_users(&self.user),
+            clients: users.may_list_clients(&self.user),
+        }
     }
 
     /// A command that `rename-command` has taken away is not offered here either.
@@ -97,7 +116,11 @@ impl Viewer for UserView {
     }
 
     fn may_see_key(&self, db: u8, name: &[u8]) -> bool {
-        users::may_see_key(&self.user, Some(DbIndex(db)), name)
+        users::may_see_key(&self.user, Some(DbIndex(db)), name) || self.is_own_mask(name)
+    }
+
+    fn may_count_all_keys(&self) -> bool {
+        users::may_see_all_keys(&self.user, None) || self.server.users.sees_masks(&self.user)
     }
 
     fn may_read_key(&self, db: u8, name: &[u8]) -> bool {
@@ -120,7 +143,8 @@ impl Viewer for UserView {
         for (at, (word, is_visible)) in words.iter().zip(&mut visible).enumerate().skip(1) {
             let is_key = request.keys.iter().any(|key| key.name == *word);
             *is_visible = (at == 1 && entry.command.subcommand(args).is_some())
-                || (is_key && users::may_see_key(&self.user, None, word));
+                || (is_key
+                    && (users::may_see_key(&self.user, None, word) || self.is_own_mask(word)));
         }
         visible
     }

@@ -49,7 +49,9 @@ const CHANGED_KEYS_PART: usize = 8;
 const CHANGED_KEYS_BYTES_MAX: usize = 512 << 20;
 /// The part of the budget for the backlog.
 const BACKLOG_PART: usize = 16;
-/// The same for the published messages that wait for a node of the cluster. All links share their copies.
+/// The backlog may have this size however little data there is.
+const BACKLOG_BYTES_SMALL: usize = 8 << 20;
+/// The part for the published messages that wait for a node of the cluster. All links share their copies.
 const BUS_PART: usize = 4;
 
 static DEFAULTS: LazyLock<Config> = LazyLock::new(Config::default);
@@ -192,15 +194,19 @@ impl Node {
         self.engine.changed.start(count, self.engine.journal.end());
     }
 
-    /// How far back a partial resync can reach.
+    /// How far back a partial resync can reach. Beyond the size of the data, a full sync is the shorter way.
     pub fn backlog_bytes(&self, config: &Config) -> usize {
         match config.repl_backlog_size {
             bytes if bytes != DEFAULTS.repl_backlog_size => bytes,
-            bytes => part_of_maxmemory(config, 100).min(self.ledger.part(BACKLOG_PART)).max(bytes),
+            bytes => {
+                let data = (self.memory.used)().saturating_sub(self.uncounted());
+                let most = part_of_maxmemory(config, 100).min(self.ledger.part(BACKLOG_PART));
+                most.min(data.max(BACKLOG_BYTES_SMALL)).max(bytes)
+            }
         }
     }
 
-    /// Lets the journal keep the backlog.
+    /// Lets the journal keep the backlog. It follows the data, so this is repeated every second.
     pub fn keep_backlog(&self, config: &Config) {
         self.engine.journal.set_reach(self.backlog_bytes(config));
         self.engine.journal.set_backlog(config.repl_backlog_size);

@@ -23,11 +23,6 @@ pub fn text(snapshot: &Snapshot<'_>, args: Args<'_>) -> String {
             write_group(&mut text, &group, &percentiles);
         }
     }
-    // The samples are no metrics, and too long for `all`.
-    if args.from(1).iter().any(|name| name.eq_ignore_ascii_case(b"history")) {
-        let gap = if text.is_empty() { "" } else { "\r\n" };
-        text.extend([gap, "# History\r\n", &snapshot.server.history.lock().text()]);
-    }
     text
 }
 

@@ -60,7 +60,8 @@ fn renew_sample(node: &Node) {
         state.wants_sample && state.sample.as_ref().is_none_or(|(_, at)| at.elapsed() >= SAMPLE_AGE)
     };
     if is_due {
-        let sample = Arc::new(key_sample::draw(&node.engine));
+        let found = Arc::clone(&state.lock().found);
+        let sample = Arc::new(key_sample::draw(&node.engine, &found.keys));
         let mut state = state.lock();
         (state.wants_sample, state.sample) = (false, Some((sample, Instant::now())));
     }

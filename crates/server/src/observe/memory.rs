@@ -59,7 +59,7 @@ pub const MEMORY: &[Metric] = &[
     Metric::gauge(
         "used_memory_overhead",
         Bytes,
-        "Bytes that are not data, such as those of start-up, tables and connections.",
+        "Bytes that are not data: those of start-up, tables, connections, the backlog and other working memory.",
         |s| of(s.memory.overhead),
     ),
     Metric::gauge(
@@ -244,25 +244,19 @@ pub const MEMORY: &[Metric] = &[
         |s| Count(s.server.node.budget.dropped.load(Ordering::Relaxed)),
     ),
     Metric::gauge("mem_replication_backlog", Bytes, "Bytes of history kept for replicas.", |s| {
-        of(kept_for_replicas(s).min(s.options.repl_backlog_size))
+        of(s.memory.backlog)
     }),
     Metric::gauge(
         "mem_total_replication_buffers",
         Bytes,
         "Bytes of the backlog and of the data that lagging replicas still need.",
-        |s| of(kept_for_replicas(s)),
+        |s| of(s.memory.backlog + s.memory.for_replicas),
     ),
     Metric::gauge(
         "mem_clients_slaves",
         Bytes,
         "Bytes that are kept only for lagging replicas.",
-        |s| match s.server.replication.replicas.is_empty() {
-            true => Count(0),
-            false => {
-                let grown = s.server.node.backlog_bytes(&s.options) - s.options.repl_backlog_size;
-                of(beyond_backlog(s).saturating_sub(grown))
-            }
-        },
+        |s| of(s.memory.for_replicas),
     ),
     Metric::gauge("mem_clients_normal", Bytes, "Bytes of client connections.", |s| {
         of(s.clients.bytes)
@@ -293,17 +287,3 @@ pub const MEMORY: &[Metric] = &[
         Count(s.server.node.background.freed())
     }),
 ];
-
-/// Bytes of the journal that nobody keeps but those who have yet to read them.
-pub fn beyond_backlog(snapshot: &Snapshot<'_>) -> usize {
-    snapshot.server.node.engine.journal.surplus()
-}
-
-/// Bytes of the journal that are there for replicas, or for those who may come back.
-pub fn kept_for_replicas(snapshot: &Snapshot<'_>) -> usize {
-    let server = snapshot.server;
-    match server.replication.kept.load(std::sync::atomic::Ordering::Acquire) {
-        true => server.node.engine.journal.held(),
-        false => 0,
-    }
-}

@@ -132,6 +132,12 @@ pub const CLIENTS: &[Metric] = &[
         of(s.clients.connected)
     }),
     Metric::gauge(
+        "application_clients",
+        Number,
+        "Open client connections without those of other nodes, of the status page and of larder cluster.",
+        |s| of(s.clients.applications),
+    ),
+    Metric::gauge(
         "cluster_connections",
         Number,
         "Open connections of the cluster bus, inbound and outbound.",

@@ -19,6 +19,7 @@ pub mod metric;
 pub mod metrics;
 mod modules;
 mod no_loss;
+pub mod past;
 mod paused;
 pub mod persistence;
 pub mod proxies;
@@ -108,9 +109,12 @@ fn report_if_exclusive(call: &Call<'_, '_, '_>) {
 
 /// CONFIG RESETSTAT: counts begin anew; what is there now stays.
 pub fn reset(call: &mut Call<'_, '_, '_>) {
+    let server = call.runner.server;
+    report_if_exclusive(call);
+    let mut counted = server.counted_before_reset.lock();
+    counted.add(&past::since_reset(server));
     call.runner.stats.reset();
     call.runner.commands.fill(CommandStats::default());
-    let server = call.runner.server;
     server.errors.lock().clear();
     server.node.key_stats.cross_slot.reset();
     server.node.connected.rejected.store(0, Ordering::Relaxed);
@@ -131,6 +135,7 @@ pub fn reset(call: &mut Call<'_, '_, '_>) {
         state.recent_rates.reset();
     }
     report_if_exclusive(call);
+    drop(counted);
     // After the reports, with which the sessions have handed in their requests.
     call.session.report_requests();
     server.users.usages().iter().for_each(|(_, usage)| usage.reset_counts());

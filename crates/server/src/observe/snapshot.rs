@@ -16,6 +16,7 @@ use crate::system::clock::{self, Instant, now};
 use crate::telemetry::recent_rates::Activity;
 use crate::telemetry::reports::{Clients, Totals, UsedCommands};
 use crate::telemetry::stats::Stats;
+use crate::working_memory::Account;
 
 /// The figures of one read. Expensive figures are fetched when a metric first asks for them.
 pub struct Snapshot<'s> {
@@ -65,6 +66,14 @@ pub struct Memory {
     pub overhead: usize,
     /// The share of tables in that.
     pub tables: usize,
+    /// The journal that is kept for replicas which come back.
+    pub backlog: usize,
+    /// The journal beyond that, while there are replicas.
+    pub for_replicas: usize,
+    /// The rest of the journal, which the AOF has yet to take.
+    pub for_aof: usize,
+    /// The working memory that belongs neither to connections nor to the journal.
+    pub other_working: usize,
 }
 
 impl Memory {
@@ -100,6 +109,18 @@ pub fn percent(part: usize, whole: usize) -> f64 {
 pub fn ratio(a: usize, b: usize) -> f64 {
     if b == 0 { 0.0 } else { a as f64 / b as f64 }
 }
+
+const OTHER_ACCOUNTS: [Account; 9] = [
+    Account::Transit,
+    Account::Workers,
+    Account::Tracking,
+    Account::Scripts,
+    Account::TlsSessions,
+    Account::Cursors,
+    Account::Storage,
+    Account::ChangedKeys,
+    Account::Snapshots,
+];
 
 /// Bytes that the table spends on a key besides its record.
 pub const TABLE_BYTES_PER_KEY: usize = larder_store::table::BYTES_PER_KEY;
@@ -204,11 +225,19 @@ fn memory(
     let startup = server.memory_marks.at_start.load(Ordering::Relaxed);
     let keys: usize = databases.iter().map(|(_, keys, _)| keys).sum();
     let tables = keys * TABLE_BYTES_PER_KEY;
-    Memory {
-        used,
-        peak,
-        startup,
-        overhead: startup + clients + tables + server.node.engine.journal.held(),
-        tables,
-    }
+    let (journal, reach) =
+        (server.node.engine.journal.held(), server.node.backlog_bytes(&server.node.config()));
+    let is_kept = server.replication.kept.load(Ordering::Acquire);
+    // The journal is trimmed in whole blocks, so some excess is nobody's lag.
+    let unread =
+        server.node.engine.journal.paced_bytes().max(server.node.engine.journal.budgeted_bytes());
+    let backlog = if is_kept { journal - journal.saturating_sub(reach).min(unread) } else { 0 };
+    let for_replicas = if server.replication.replicas.is_empty() { 0 } else { journal - backlog };
+    let for_aof = journal - backlog - for_replicas;
+    let known = startup + clients + tables + journal;
+    let accounts = OTHER_ACCOUNTS.iter().map(|account| server.node.ledger.of(*account));
+    // Accounts are estimates, and some buffers existed at the start.
+    let other_working = accounts.sum::<usize>().min(used.saturating_sub(known));
+    let overhead = known + other_working;
+    Memory { used, peak, startup, overhead, tables, backlog, for_replicas, for_aof, other_working }
 }

@@ -97,10 +97,16 @@ pub const WORKING_MEMORY: &[Metric] = &[
         |s| of(s, Account::ChangedKeys),
     ),
     Metric::gauge(
+        "mem_working_backlog",
+        Bytes,
+        "Bytes by which the replication backlog has grown beyond repl-backlog-size.",
+        |s| Value::of(grown_backlog(s)),
+    ),
+    Metric::gauge(
         "mem_working_journal",
         Bytes,
         "Bytes of writes that replicas or the AOF have yet to take.",
-        |s| of(s, Account::Journal),
+        |s| Value::of(s.server.node.ledger.of(Account::Journal).saturating_sub(grown_backlog(s))),
     ),
     Metric::gauge(
         "mem_working_snapshots",
@@ -109,6 +115,12 @@ pub const WORKING_MEMORY: &[Metric] = &[
         |s| of(s, Account::Snapshots),
     ),
 ];
+
+/// The journal's account includes it.
+fn grown_backlog(snapshot: &Snapshot<'_>) -> usize {
+    let grown = snapshot.memory.backlog.saturating_sub(snapshot.options.repl_backlog_size);
+    grown.min(snapshot.server.node.ledger.of(Account::Journal))
+}
 
 fn of(snapshot: &Snapshot<'_>, account: Account) -> Value {
     Value::of(snapshot.server.node.ledger.of(account))

@@ -1,6 +1,7 @@
 //! memcached's `flush_all` with a delay: the main thread's timer empties database 0 when that is due.
 
 use larder_commands::Args;
+use larder_http::timeline::Event;
 use larder_store::DbIndex;
 
 use super::Server;
@@ -28,6 +29,7 @@ pub fn tick(server: &Server) {
             return;
         }
         let keys = databases::flush_unshared(server, DbIndex(0), now(), false);
+        server.note_event(Event::flush(Some(0), keys));
         databases::tell_flushed(&server.node.engine);
         record::record_request(
             server.node.engine.effect_log(),

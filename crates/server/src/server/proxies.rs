@@ -109,7 +109,7 @@ impl Server {
         ticket.seal(self.ticket_secret().as_ref())
     }
 
-    fn ticket_secret(&self) -> Option<ClusterSecret> {
+    pub(super) fn ticket_secret(&self) -> Option<ClusterSecret> {
         ClusterSecret::new(self.node.config().cluster_secret.reveal()).or_else(|| {
             let stored = self.held_settings().state().stored.secret.clone()?;
             ClusterSecret::new(str::from_utf8(stored.reveal()).ok()?)

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use larder_base::Slot;
+use larder_http::masks::SharedPrefixes;
 use larder_store::DbIndex;
 use parking_lot::Mutex;
 
@@ -11,8 +12,8 @@ use crate::system::clock::Instant;
 
 /// Slots are reported in ranges of this many.
 pub const RANGE_SLOTS: usize = 64;
-/// More keys are kept than are shown, because a user may not see all of them.
-const KEYS_MAX: usize = 64;
+/// More keys are kept than are shown, because a user may not see all of them, and because a sample would miss them.
+const KEYS_MAX: usize = 256;
 
 /// The scan's state, shared between its thread and its readers.
 #[derive(Default)]
@@ -37,6 +38,10 @@ pub struct Sample {
     pub keys: Vec<SampledKey>,
     /// The number of keys that they were drawn from.
     pub population: usize,
+    /// The large keys that the scan has found. They are no part of `keys` and of `population`.
+    pub large: Vec<SampledKey>,
+    /// The prefixes that many of the keys have.
+    pub prefixes: SharedPrefixes,
 }
 
 /// A key of a [`Sample`].

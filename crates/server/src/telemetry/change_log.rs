@@ -6,6 +6,7 @@ use std::fmt::Display;
 use larder_base::time::Millis;
 use larder_commands::rules::Secrets;
 use larder_commands::{Args, Command};
+use larder_http::timeline::Cause;
 use parking_lot::Mutex;
 
 use super::commandlog::{shortened, shortened_argument};
@@ -18,8 +19,18 @@ const RULES_MAX: usize = 64;
 
 /// A client as the log names it.
 pub fn actor(session: &Session) -> String {
-    let place = if session.via == Via::Link { "through the node at" } else { "at" };
+    let place = match &session.sender {
+        Some(sender) => format!("at {} through the node at", sender.address),
+        None if session.via == Via::Link => "through the node at".to_owned(),
+        None => "at".to_owned(),
+    };
     format!("user '{}' {place} {}", session.username().escape_ascii(), session.remote.address)
+}
+
+/// A client as the timeline names it.
+pub fn cause(session: &Session) -> Cause {
+    let (address, name) = session.real_client();
+    Cause::new(session.username(), address, name)
 }
 
 /// Logs what an [`actor`] did.

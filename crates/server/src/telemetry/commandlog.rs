@@ -1,9 +1,10 @@
 //! Logs of remarkable commands: slow ones, large requests, large replies. Each keeps a bounded number of
 //! entries with shortened arguments. It knows no command but those whose arguments are secret.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use larder_base::sort::CompactSort;
 use larder_commands::rules::Secrets;
 use larder_commands::{Args, Command};
 use larder_engine::request::OwnedArgs;
@@ -20,6 +21,10 @@ pub const ARG_BYTES_MAX: usize = 128;
 
 /// Bytes kept of a client's name, which may be as long as a client likes.
 const NAME_BYTES_MAX: usize = 1024;
+
+/// So many different requests are remembered after their entries have left the log, and for so long.
+const DROPPED_MAX: usize = 32;
+const DROPPED_SECONDS: i64 = 86_400;
 
 /// One entry.
 #[derive(Clone, Debug)]
@@ -40,12 +45,59 @@ pub struct Remarkable {
     pub name: Vec<u8>,
 }
 
+/// The entries of equal requests.
+#[derive(Clone, Debug)]
+pub struct Repeated {
+    /// The one with the largest amount.
+    pub worst: Remarkable,
+    /// Their number.
+    pub count: usize,
+    /// The time of the newest.
+    pub last_s: i64,
+}
+
+impl Repeated {
+    fn of(entry: Remarkable) -> Repeated {
+        Repeated { count: 1, last_s: entry.at_s, worst: entry }
+    }
+
+    fn add(&mut self, entry: &Remarkable) {
+        (self.count, self.last_s) = (self.count + 1, self.last_s.max(entry.at_s));
+        if entry.amount > self.worst.amount {
+            self.worst = entry.clone();
+        }
+    }
+}
+
+struct Entries {
+    next_id: i64,
+    newest: VecDeque<Remarkable>,
+    /// The worst of those that `newest` had no room for.
+    dropped: Vec<Repeated>,
+}
+
+impl Entries {
+    fn drop_oldest(&mut self) {
+        let Some(entry) = self.newest.pop_back() else { return };
+        self.dropped.retain(|it| entry.at_s - it.last_s < DROPPED_SECONDS);
+        if let Some(known) = self.dropped.iter_mut().find(|it| it.worst.args == entry.args) {
+            known.add(&entry);
+        } else if self.dropped.len() < DROPPED_MAX {
+            self.dropped.push(Repeated::of(entry));
+        } else if let Some(least) = self.dropped.iter_mut().min_by_key(|it| it.worst.amount)
+            && least.worst.amount < entry.amount
+        {
+            *least = Repeated::of(entry);
+        }
+    }
+}
+
 /// One log.
 pub struct CommandLog {
     /// Above all amounts if none is kept.
     limit: AtomicU64,
     len_max: AtomicUsize,
-    inner: Mutex<(i64, VecDeque<Remarkable>)>,
+    inner: Mutex<Entries>,
 }
 
 impl CommandLog {
@@ -54,7 +106,7 @@ impl CommandLog {
         CommandLog {
             limit: AtomicU64::new(least(limit)),
             len_max: AtomicUsize::new(len_max),
-            inner: Mutex::new((0, VecDeque::new())),
+            inner: Mutex::new(Entries { next_id: 0, newest: VecDeque::new(), dropped: Vec::new() }),
         }
     }
 
@@ -62,7 +114,11 @@ impl CommandLog {
     pub fn configure(&self, limit: i64, len_max: usize) {
         self.limit.store(least(limit), Ordering::Relaxed);
         self.len_max.store(len_max, Ordering::Relaxed);
-        self.inner.lock().1.truncate(len_max);
+        let mut inner = self.inner.lock();
+        inner.newest.truncate(len_max);
+        if len_max == 0 {
+            inner.dropped.clear();
+        }
     }
 
     /// Whether this amount is remarkable.
@@ -86,20 +142,40 @@ impl CommandLog {
         }
         let name = name.get(..NAME_BYTES_MAX).unwrap_or(name).to_vec();
         let mut inner = self.inner.lock();
-        let id = inner.0;
-        inner.0 += 1;
-        inner.1.push_front(Remarkable { id, at_s, amount, args, subjects, peer, name });
-        inner.1.truncate(self.len_max.load(Ordering::Relaxed));
+        let id = inner.next_id;
+        inner.next_id += 1;
+        inner.newest.push_front(Remarkable { id, at_s, amount, args, subjects, peer, name });
+        if inner.newest.len() > self.len_max.load(Ordering::Relaxed) {
+            inner.drop_oldest();
+        }
     }
 
     /// The newest entries, at most `count`.
     pub fn newest(&self, count: usize) -> Vec<Remarkable> {
-        self.inner.lock().1.iter().take(count).cloned().collect()
+        self.inner.lock().newest.iter().take(count).cloned().collect()
+    }
+
+    /// The `count` worst requests and the `count` newest of the others, each with all its entries.
+    pub fn grouped(&self, count: usize) -> Vec<Repeated> {
+        let inner = self.inner.lock();
+        let mut groups: BTreeMap<&OwnedArgs, Repeated> =
+            inner.dropped.iter().map(|it| (&it.worst.args, it.clone())).collect();
+        for entry in &inner.newest {
+            let group = groups.entry(&entry.args).and_modify(|it| it.add(entry));
+            group.or_insert_with(|| Repeated::of(entry.clone()));
+        }
+        let mut worst: Vec<Repeated> = groups.into_values().collect();
+        drop(inner);
+        worst.compact_sort_by(|a, b| b.worst.amount.cmp(&a.worst.amount));
+        let mut others = worst.split_off(count.min(worst.len()));
+        others.compact_sort_by(|a, b| (b.last_s, b.worst.id).cmp(&(a.last_s, a.worst.id)));
+        worst.extend(others.into_iter().take(count));
+        worst
     }
 
     /// Number of entries.
     pub fn len(&self) -> usize {
-        self.inner.lock().1.len()
+        self.inner.lock().newest.len()
     }
 
     /// Whether it is empty.
@@ -109,7 +185,9 @@ impl CommandLog {
 
     /// Forgets all entries.
     pub fn clear(&self) {
-        self.inner.lock().1.clear();
+        let mut inner = self.inner.lock();
+        inner.newest.clear();
+        inner.dropped.clear();
     }
 }
 
@@ -195,5 +273,20 @@ mod tests {
         }
         let lens: Vec<usize> = log.newest(2).iter().map(|entry| entry.name.len()).collect();
         assert_eq!(lens, [NAME_BYTES_MAX, 5]);
+    }
+
+    #[test]
+    fn the_worst_request_outlasts_any_number_of_others() {
+        let log = CommandLog::new(0, 4);
+        let add = |word: String, amount| {
+            log.add(1, amount, (vec![word.into()], Subjects::default()), String::new(), b"");
+        };
+        add("worst".to_owned(), 693);
+        (0..25).for_each(|turn| add("repeated".to_owned(), 50 - turn));
+        (0..500).for_each(|turn| add(turn.to_string(), 11));
+        let groups = log.grouped(2);
+        let figures: Vec<_> = groups.iter().map(|it| (it.worst.amount, it.count)).collect();
+        assert_eq!(figures, [(693, 1), (50, 25), (11, 1), (11, 1)]);
+        assert_eq!(groups[2].worst.args, [b"499"]);
     }
 }

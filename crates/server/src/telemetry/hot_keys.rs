@@ -1,7 +1,6 @@
-//! Hot keys and the request rate of each slot, estimated from a sample of the commands.
+//! Hot keys, the keys that take most bandwidth, and the request rate of each slot, estimated from a sample of the commands.
 //!
-//! The sampled share adapts to the load, so the cost has a fixed upper bound. Counts go into small sets that each keep their
-//! most frequent keys (the Space-Saving algorithm), and fade every second. Eviction has no part in it.
+//! The sampled share adapts to the load, so the cost has a fixed upper bound. Eviction has no part in it.
 //!
 //! A fixed share would be too costly under load, or blind on a quiet server. The test on the hot path is the one that the slot
 //! statistics need anyway.
@@ -10,13 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use larder_base::Slot;
-use larder_base::sort::CompactSort;
 use larder_store::DbIndex;
 use larder_store::keyspace::Located;
 use parking_lot::Mutex;
 
-use super::commandlog::shortened_argument;
-use crate::system::clock::Instant;
+use super::peaks::{Peak, Peaks};
+use super::top_keys::{FADE, TopKey, TopKeys, fade};
+use crate::system::clock::{self, Instant};
 
 /// At most one command in 2^3 is sampled, and at least one in 2^24.
 const SHIFT_MIN: u32 = 3;
@@ -25,12 +24,11 @@ const SHIFT_MAX: u32 = 24;
 const SAMPLES_MAX: u32 = 1024;
 /// A longer request has only so many of its keys sampled.
 pub const KEYS_MAX: usize = 32;
-const SETS: usize = 128;
-const WAYS: usize = 4;
-/// What is left of a count after a second, so the rates describe about the last ten seconds.
-const FADE: f64 = 0.9;
-/// A key with fewer samples is most likely there by chance.
-const EVIDENCE_MIN: f64 = 2.5;
+/// The bandwidth of a command of this size is sampled by its bytes.
+pub const LARGE_BYTES: u64 = 16 << 10;
+/// One of this size is always in that sample.
+const CERTAIN_BYTES: u64 = 64 << 10;
+const PEAKS_PER_TICK: usize = 20;
 /// Sampling that a request has switched on goes on this long.
 pub const LINGER: Duration = Duration::from_secs(60);
 
@@ -65,38 +63,22 @@ struct Counts {
     ticked: Instant,
     /// The time that the counts cover up to the last tick, faded as they are.
     seconds: f64,
-    sets: Vec<[Candidate; WAYS]>,
+    by_requests: TopKeys,
+    by_bytes: TopKeys,
+    /// The bytes per second of keys, by database and name.
+    peaks: Peaks<(u8, Vec<u8>)>,
     slots: Vec<f64>,
     /// As of the last tick.
     busiest: Option<(usize, f64, f64)>,
-}
-
-#[derive(Default)]
-struct Candidate {
-    id: (u8, u64),
-    name: Vec<u8>,
-    /// The count of the key that this one replaced. It protects a newcomer, but is not reported.
-    inherited: f64,
-    requests: f64,
-    samples: f64,
-}
-
-/// A key that is requested often.
-#[derive(Clone, Debug)]
-pub struct HotKey {
-    /// Its database.
-    pub db: DbIndex,
-    /// Its name, shortened as in the slow log.
-    pub name: Vec<u8>,
-    /// Requests per second.
-    pub rate: f64,
 }
 
 /// The estimates at one moment.
 #[derive(Debug, Default)]
 pub struct Rates {
     /// The hot keys, hottest first.
-    pub keys: Vec<HotKey>,
+    pub keys: Vec<TopKey>,
+    /// The keys that take or took most bandwidth, by their peaks.
+    pub heavy: Vec<(TopKey, Peak)>,
     /// Requests per second, by slot.
     pub slots: Vec<f64>,
 }
@@ -121,6 +103,26 @@ impl HotKeys {
         ticket(command_number) < self.threshold.load(Ordering::Relaxed)
     }
 
+    /// Whether a command with at least [`LARGE_BYTES`] is in the sample. Its chance grows with its size, because a few such
+    /// commands can take all the bandwidth.
+    pub fn samples_large(&self, command_number: u64, bytes: u64) -> bool {
+        self.threshold.load(Ordering::Relaxed) != 0
+            && ticket(command_number) / (u64::MAX / CERTAIN_BYTES) <= bytes
+    }
+
+    /// Counts the bytes of such a command.
+    pub fn count_large<'k>(
+        &self,
+        db: DbIndex,
+        keys: impl ExactSizeIterator<Item = (&'k [u8], Located)>,
+        bytes: u64,
+    ) {
+        let Some(counts) = &mut self.state.lock().counts else { return };
+        let step = keys.len().div_ceil(KEYS_MAX).max(1);
+        let each = bytes.max(CERTAIN_BYTES) as f64 / keys.len().div_ceil(step).max(1) as f64;
+        keys.step_by(step).for_each(|(name, at)| counts.by_bytes.add(db, name, at, each));
+    }
+
     /// The number of commands that a sampled one stands for.
     pub fn weight(&self) -> u64 {
         u64::MAX.checked_div(self.threshold.load(Ordering::Relaxed)).unwrap_or(0)
@@ -140,14 +142,26 @@ impl HotKeys {
         self.apply(&mut state);
     }
 
-    /// Counts the keys of a sampled command. A worker never waits here: the sample is dropped if another thread counts.
-    pub fn count<'k>(&self, db: DbIndex, keys: impl ExactSizeIterator<Item = (&'k [u8], Located)>) {
+    /// Counts the keys of a sampled command, which share its bytes evenly. A worker never waits here: the sample is dropped if
+    /// another thread counts.
+    pub fn count<'k>(
+        &self,
+        db: DbIndex,
+        keys: impl ExactSizeIterator<Item = (&'k [u8], Located)>,
+        bytes: u64,
+    ) {
         let Some(mut state) = self.state.try_lock() else { return };
         let Some(counts) = &mut state.counts else { return };
         let step = keys.len().div_ceil(KEYS_MAX).max(1);
         let weight = u32::try_from(step).unwrap_or(u32::MAX).saturating_mul(1 << counts.shift);
         let first = counts.samples as usize % step;
-        keys.skip(first).step_by(step).for_each(|(name, at)| counts.add(db, name, at, weight));
+        let each = (bytes < LARGE_BYTES).then_some(bytes as f64 / keys.len().max(1) as f64);
+        for (name, at) in keys.skip(first).step_by(step) {
+            counts.add(db, name, at, weight);
+            if let Some(bytes) = each {
+                counts.by_bytes.add(db, name, at, bytes * f64::from(weight));
+            }
+        }
         if counts.samples >= SAMPLES_MAX {
             (counts.shift, counts.samples) = ((counts.shift + 1).min(SHIFT_MAX), 0);
             self.apply(&mut state);
@@ -197,7 +211,9 @@ impl Counts {
             requests: 0,
             ticked: Instant::now(),
             seconds: 0.0,
-            sets: (0..SETS).map(|_| Default::default()).collect(),
+            by_requests: TopKeys::default(),
+            by_bytes: TopKeys::default(),
+            peaks: Peaks::default(),
             slots: vec![0.0; Slot::COUNT],
             busiest: None,
         }
@@ -209,26 +225,17 @@ impl Counts {
         if let Some(slot) = self.slots.get_mut(usize::from(at.slot)) {
             *slot += f64::from(weight);
         }
-        let id = (db.0, at.hash);
-        let Some(set) = self.sets.get_mut(usize::from(at.hash.to_be_bytes()[0]) % SETS) else {
-            return;
-        };
-        let rank = |one: &Candidate| if one.id == id { -1.0 } else { one.inherited + one.requests };
-        let Some(place) = set.iter_mut().min_by(|a, b| rank(a).total_cmp(&rank(b))) else { return };
-        if place.id != id {
-            let (name, inherited) = (shortened_argument(name), place.inherited + place.requests);
-            *place = Candidate { id, name, inherited, requests: 0.0, samples: 0.0 };
-        }
-        place.requests += f64::from(weight);
-        place.samples += 1.0;
+        self.by_requests.add(db, name, at, weight.into());
     }
 
     fn tick(&mut self, now: Instant) {
         let elapsed = now.saturating_duration_since(self.ticked).as_secs_f64();
         (self.ticked, self.seconds) = (now, (self.seconds + elapsed) * FADE);
-        for one in self.sets.iter_mut().flatten() {
-            [&mut one.inherited, &mut one.requests, &mut one.samples].into_iter().for_each(fade);
-        }
+        self.by_requests.fade();
+        self.by_bytes.fade();
+        let heaviest = self.by_bytes.ranked(self.seconds);
+        let heaviest = heaviest.into_iter().take(PEAKS_PER_TICK);
+        self.peaks.note(heaviest.map(|key| ((key.db.0, key.name), key.rate)), clock::now());
         let (mut all, mut most) = (0.0, (0, 0.0));
         for (slot, count) in self.slots.iter_mut().enumerate().filter(|(_, count)| **count > 0.0) {
             fade(count);
@@ -244,22 +251,18 @@ impl Counts {
     fn rates(&self, now: Instant) -> Rates {
         let elapsed = now.saturating_duration_since(self.ticked).as_secs_f64();
         let seconds = (self.seconds + elapsed).max(0.1);
-        let proven = self.sets.iter().flatten().filter(|one| one.samples >= EVIDENCE_MIN);
-        let key = |one: &Candidate| HotKey {
-            db: DbIndex(one.id.0),
-            name: one.name.clone(),
-            rate: one.requests / seconds,
-        };
-        let mut keys: Vec<HotKey> = proven.map(key).collect();
-        keys.compact_sort_by(|a, b| b.rate.total_cmp(&a.rate));
-        let slots = self.slots.iter().map(|count| count / seconds);
-        Rates { keys, slots: slots.collect() }
+        let present = self.by_bytes.ranked(seconds);
+        let heavy = self.peaks.ranked().map(|((db, name), peak)| {
+            let key = present.iter().find(|key| key.db.0 == *db && key.name == *name);
+            let rate = key.map_or(0.0, |key| key.rate);
+            (TopKey { db: DbIndex(*db), name: name.clone(), rate }, peak)
+        });
+        Rates {
+            keys: self.by_requests.ranked(seconds),
+            heavy: heavy.collect(),
+            slots: self.slots.iter().map(|count| count / seconds).collect(),
+        }
     }
-}
-
-/// Tiny counts become 0, because arithmetic on subnormal numbers is slow.
-fn fade(count: &mut f64) {
-    *count = if *count < 0.01 { 0.0 } else { *count * FADE };
 }
 
 #[cfg(test)]
@@ -278,7 +281,7 @@ mod tests {
             let mut samples = 0;
             for number in (second * rate..(second + 1) * rate).filter(|n| hot.looks_at(*n)) {
                 let name = key_of(number).to_string().into_bytes();
-                hot.count(DbIndex(0), [(&*name, keyspace.locate(&name))].into_iter());
+                hot.count(DbIndex(0), [(&*name, keyspace.locate(&name))].into_iter(), 100);
                 samples += 1;
             }
             now += Duration::from_secs(1);
@@ -299,6 +302,7 @@ mod tests {
             assert!((rates.keys[0].rate / wanted - 1.0).abs() < 0.2, "{:?}", rates.keys);
             assert!((rates.slots[Slot::of_key(b"0").index()] / wanted - 1.0).abs() < 0.2);
             assert!((rates.slots.iter().sum::<f64>() / rate as f64 - 1.0).abs() < 0.1);
+            assert!((rates.heavy[0].0.rate / wanted / 100.0 - 1.0).abs() < 0.2);
             assert!(most <= SAMPLES_MAX, "{most}");
         }
     }

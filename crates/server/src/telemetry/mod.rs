@@ -1,6 +1,7 @@
 //! Counters and logs that the layers above write to while they work. `observe` reads and names them.
 
 pub mod big_keys;
+pub mod busy_clients;
 pub mod change_log;
 pub mod commandlog;
 pub mod cross_slot;
@@ -9,11 +10,14 @@ pub mod hot_keys;
 pub mod key_events;
 pub mod latency;
 pub mod monitor;
+pub mod peaks;
 pub mod recent_rates;
 pub mod reports;
 pub mod slot_stats;
 pub mod snapshot_memory;
 pub mod stats;
+pub mod subjects;
+pub mod top_keys;
 
 /// The statistics of keys that KEYSTATS and CLUSTER SLOT-STATS report.
 #[derive(Default)]
@@ -38,4 +42,3 @@ impl KeyStats {
         self.hot.tick(now);
     }
 }
-pub mod subjects;

@@ -58,6 +58,9 @@ impl Monitors {
 
     /// Shows a request of a client.
     pub fn show(&self, engine: &Engine, session: &Session, command: &Command, args: Args<'_>) {
+        if let Some(sender) = &session.sender {
+            return self.show_from(engine, session.db, &sender.address, command, args);
+        }
         match &session.remote.address {
             // Here alone it is named so: clients tell the kinds apart by it.
             PeerAddr::Unix(path) => {

@@ -18,6 +18,8 @@ use crate::system::clock::Instant;
 pub struct Clients {
     /// All connections.
     pub connected: usize,
+    /// Connections of applications.
+    pub applications: usize,
     /// Connections that wait for keys or for the end of a pause.
     pub blocked: usize,
     /// Connections that wait for keys with a timeout.
@@ -39,6 +41,7 @@ impl Clients {
             return;
         }
         self.connected += usize::from(!client.connection.is_some_and(Connection::is_node_stream));
+        self.applications += usize::from(client.session.is_application());
         self.blocked += usize::from(client.is_blocked());
         if let Some(waiter) = &client.session.waiting {
             self.with_timeout += usize::from(waiter.deadline.is_some());
@@ -52,6 +55,7 @@ impl Clients {
     /// Adds the totals of other connections.
     pub fn add(&mut self, other: &Clients) {
         self.connected += other.connected;
+        self.applications += other.applications;
         self.blocked += other.blocked;
         self.with_timeout += other.with_timeout;
         self.pubsub += other.pubsub;

@@ -14,6 +14,8 @@ macro_rules! counters {
             $(#[doc = $doc] pub $name: u64,)*
             /// The requests of memcached clients.
             pub memcached: larder_memcached::Counters,
+            /// The commands that the worker had run before a script began to count on its own. It is not added up.
+            pub earlier_commands: u64,
         }
 
         impl Stats {
@@ -53,6 +55,7 @@ counters! {
     dirty: "Modifications of keys.",
     dirty_by_expiry: "Those of them that removed a key which a command found expired.",
     errors: "Error replies.",
+    probes: "Those of them for an unknown subcommand of CLIENT, with which libraries test for optional features.",
     refused_passwords: "AUTH and HELLO AUTH with a wrong password.",
     dropped: "Connections dropped because they did not read their output.",
     overfed: "Connections dropped because they sent more than may wait.",
@@ -69,6 +72,14 @@ counters! {
     turn_nanos: "Nanoseconds of them, without sleep.",
     command_nanos: "Of these, spent on running commands.",
     tick_nanos: "Of these, spent on what is due by the clock.",
+}
+
+impl Stats {
+    /// The place of the last command in the worker's sequence, which decides whether it is sampled.
+    #[inline(always)]
+    pub fn command_number(&self) -> u64 {
+        self.commands.wrapping_add(self.earlier_commands)
+    }
 }
 
 impl Counts for Stats {

@@ -56,6 +56,11 @@ impl Subjects {
         Subjects { public, count, is_complete: is_complete && !named.is_empty(), named }
     }
 
+    /// The positions of the keys.
+    pub fn keys(&self) -> impl Iterator<Item = usize> {
+        self.named.iter().filter(|(_, it)| matches!(it, Subject::Key(_))).map(|(at, _)| *at)
+    }
+
     /// Replaces the keys and channels that a reader may not see. The other arguments stay only if the reader may see all that the
     /// request can concern.
     pub fn redact(

@@ -144,7 +144,8 @@ impl Worker {
     ) -> Outcome {
         let controls = self.controls;
         let server = self.long_scripts.server.take().unwrap_or_else(|| Arc::clone(&self.server));
-        let (mut stats, mut commands) = (Stats::default(), std::mem::take(&mut state.commands));
+        let mut stats = Stats { earlier_commands: state.stats.commands, ..Stats::default() };
+        let mut commands = std::mem::take(&mut state.commands);
         let (mut rng, mut ready) = (Rng::new(self.rng.next_u64()), std::mem::take(&mut self.ready));
         let (number, begun, mut now, mut clock) = (self.number, self.begun, self.now, self.clock);
         let worker = Mutex::new((&mut *self, &mut *state));

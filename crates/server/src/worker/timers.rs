@@ -18,6 +18,7 @@ use crate::node::client_slots::{self, WorkerState};
 use crate::observe::collect::Scope;
 use crate::server::Server;
 use crate::system::clock::{Instant, uptime_nanos};
+use crate::telemetry::busy_clients::Tally;
 use crate::telemetry::recent_rates::Activity;
 use crate::telemetry::stats::Stats;
 
@@ -219,7 +220,7 @@ impl Worker {
     }
 
     /// Notes the recent past, for those who ask.
-    fn beat(&self, state: &mut MutexGuard<'_, WorkerState>) {
+    fn beat(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         let mut buffers = [0; 2];
         for client in state.clients.iter().filter_map(|client_slot| client_slot.client.as_deref()) {
             let [input, output] = &mut buffers;
@@ -232,11 +233,22 @@ impl Worker {
         // Readers fall back on this report while the worker is busy.
         let scope = if state.recent_rates.is_tenth_beat() { Scope::All } else { Scope::Counters };
         self.server.report(self.number, state, scope);
+        if scope == Scope::All && self.server.node.config().http_port != 0 {
+            self.report_busy_clients(state);
+        }
         if self.number == 0 {
             self.server.node.evictions.watch(self.server.node.is_out_of_memory(), Instant::now());
             self.server.note_memory();
             self.server.note_snapshot_memory();
         }
+    }
+
+    fn report_busy_clients(&mut self, state: &mut WorkerState) {
+        let Some(mut tally) = self.busy_clients.replace(Tally::default()) else { return };
+        for client in state.clients.iter_mut().filter_map(|slot| slot.client.as_deref_mut()) {
+            tally.count(&mut client.session, true);
+        }
+        self.server.busy_clients.report(self.number, tally);
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use larder_acl::{DEFAULT, Digest, User};
 use larder_commands::{Args, CommandError};
+use larder_http::timeline::{self, Event};
 use larder_settings::map::ClusterId;
 use larder_settings::{Edit, Key, Kind, Map};
 
@@ -53,6 +54,26 @@ impl Change<'_> {
             }
             Change::Database { name, mode } => {
                 format!("made {} {}", Kind::DATABASE.key(name), shown(mode))
+            }
+        }
+    }
+
+    /// The change for the timeline, which holds no value and no rule.
+    pub fn event(&self) -> Event {
+        match *self {
+            Change::User { name, .. } => Event::user("was set", name),
+            Change::DeleteUser { name } => Event::user("was deleted", name),
+            Change::UnsetUser { name } => Event::user("was reset to the nodes' files", name),
+            Change::Limits { name, .. } => Event::user("got other limits", name),
+            Change::Option { name, value } => {
+                let found = crate::config::options::find(&String::from_utf8_lossy(name));
+                let what = if value.is_some() { "was set" } else { "was unset" };
+                Event::option(found.map_or("of another release", |(_, row, _)| row.name), what)
+            }
+            Change::Database { name, mode } => {
+                let (name, mode) = (name.escape_ascii(), mode.to_ascii_lowercase());
+                let text = format!("Database {name} was made {}.", mode.escape_ascii());
+                Event::new(timeline::Kind::Options, text)
             }
         }
     }

@@ -419,6 +419,7 @@ impl Host for Runtime {
             let words: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
             for change in changes::parse(Args::new(&words)).iter().flatten() {
                 change_log::record(&caller.actor, &change.describe());
+                self.server.note_event(change.event().by(caller.cause.clone()));
             }
         }
         match (wanted, result) {

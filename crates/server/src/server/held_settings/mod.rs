@@ -121,6 +121,8 @@ pub struct Caller {
     pub address: larder_net::PeerAddr,
     /// Its user and address, for the log.
     pub actor: String,
+    /// The same for the timeline.
+    pub cause: larder_http::timeline::Cause,
 }
 
 /// What has happened since the thread last looked. It handles the fields in their order.

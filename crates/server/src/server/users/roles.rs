@@ -54,6 +54,22 @@ impl Accounts {
                 && may_see_all_keys(user, None))
     }
 
+    /// Whether a user gets masks for the names of keys that it may not read. Only the rule `+keystats|masked` itself grants that,
+    /// so no user of a category learns more of other users' keys than before.
+    pub fn sees_masks(&self, user: &User) -> bool {
+        self.catalog.find(b"keystats").is_some_and(|id| user.root().names_argument(id, b"masked"))
+    }
+
+    /// Whether the user may see the addresses and names of clients.
+    pub fn may_list_clients(&self, user: &User) -> bool {
+        self.may_run_any(user, &["client|list"])
+    }
+
+    /// Whether the user may see the names of users.
+    pub fn may_list_users(&self, user: &User) -> bool {
+        self.may_run_any(user, &["acl|users", "acl|list"])
+    }
+
     /// Whether the user may run one of these commands, whatever their arguments.
     pub fn may_run_any(&self, user: &User, commands: &[&str]) -> bool {
         commands.iter().filter_map(|name| self.catalog.find(name.as_bytes())).any(|command| {

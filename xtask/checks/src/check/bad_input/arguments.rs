@@ -112,8 +112,17 @@ fn hostile_arguments(scene: &mut Scene) -> Result<()> {
 
 /// One request, within a transaction, where nothing waits; those that rule transactions or the connection stand alone.
 fn ask(client: &mut Client, args: &[&str]) -> Result<()> {
-    const ALONE: &[&str] =
-        &["multi", "exec", "discard", "watch", "unwatch", "reset", "hello", "select"];
+    const ALONE: &[&str] = &[
+        "multi",
+        "multi.inspect",
+        "exec",
+        "discard",
+        "watch",
+        "unwatch",
+        "reset",
+        "hello",
+        "select",
+    ];
     if args.first().is_some_and(|name| ALONE.contains(name)) {
         client.try_ask_any(args)?;
         client.try_ask("RESET")?;

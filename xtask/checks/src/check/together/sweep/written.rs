@@ -93,6 +93,7 @@ const LINES: &[(&str, Check, &str)] = &[
     ("latency|graph", Answered, "LATENCY GRAPH command"),
     ("mc.list", Answered, "MC.LIST metadump 0 1 ; MC.STATS items ; MC.NODES ; MC.PORTS ; MC.GET $K0 v"),
     ("migrate", Exact, "MIGRATE 127.0.0.1 $SINK_PORT $K0 0 60000 REPLACE AUTH $PASSWORD"),
+    ("multi.inspect", Exact, "MULTI.INSPECT ; GET $K0 ; EXEC"),
     ("object|freq", Answered, "OBJECT FREQ $K0"),
     // It is only admitted, because running it in every role would take a quarter of the sweep's time.
     ("pfselftest", Success, "MULTI ; PFSELFTEST ; DISCARD"),

@@ -1,0 +1,111 @@
+//! One timeline from those of all nodes.
+//!
+//! Each node records a change of the cluster when it learns of it, which is much later after a restart. So a record is matched with the
+//! last change of the same aspect, and not by its time.
+
+use std::collections::BTreeMap;
+
+use larder_base::sort::CompactSort;
+use serde::Serialize;
+
+use super::{Event, LINE, Sight};
+use crate::lines;
+
+const SHOWN_MAX: usize = 400;
+
+/// An event of the whole cluster, as `TimelineEvent` in the page's `types.d.ts`.
+#[derive(Serialize)]
+pub struct Merged {
+    #[serde(flatten)]
+    event: Event,
+    /// The nodes that have recorded it.
+    nodes: Vec<String>,
+}
+
+impl Merged {
+    /// Whether it tells of the cluster's shape.
+    pub fn is_of_cluster(&self) -> bool {
+        self.event.fact.is_some()
+    }
+}
+
+/// The events in the INFO of some nodes, the newest first. Each text comes with its node's name.
+pub fn merge<'t>(texts: impl Iterator<Item = (String, &'t str)>, sight: Sight) -> Vec<Merged> {
+    let mut records: Vec<(Event, String)> = Vec::new();
+    for (node, text) in texts {
+        records.extend(lines::read(LINE, text).map(|it: Event| (it.as_seen(sight), node.clone())));
+    }
+    records.compact_sort_by_key(|(event, _)| event.time_ms);
+    let (mut all, mut last_of) = (Vec::<Merged>::new(), BTreeMap::new());
+    for (event, node) in records {
+        let aspect = event.fact.as_ref().map_or(&event.text, |(aspect, _)| aspect);
+        let last = last_of.entry((aspect.clone(), event.subject.clone())).or_insert(usize::MAX);
+        let is_same = |known: &&mut Merged| match &event.fact {
+            _ if known.nodes.contains(&node) => false,
+            Some(fact) => known.event.fact.as_ref() == Some(fact),
+            None => event.goes_on(&known.event),
+        };
+        if let Some(known) = all.get_mut(*last).filter(is_same) {
+            known.event.absorb(&event);
+            known.nodes.push(node);
+        } else {
+            *last = all.len();
+            all.push(Merged { event, nodes: vec![node] });
+        }
+    }
+    all.into_iter().rev().take(SHOWN_MAX).map(with_names).collect()
+}
+
+fn with_names(mut merged: Merged) -> Merged {
+    let Merged { event, nodes } = &mut merged;
+    let user = event.subject.take().map_or("A user".to_owned(), |name| format!("The user {name}"));
+    let node = nodes.first().map_or("", String::as_str);
+    event.text = event.text.replace("{node}", node).replace("{user}", &user);
+    merged
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Cause, Kind, Timeline};
+    use super::*;
+
+    const ALL: Sight = Sight { users: true, clients: true };
+
+    fn merged(nodes: &[&[(u64, Event)]], sight: Sight) -> Vec<Merged> {
+        let text = |events: &&[(u64, Event)]| {
+            let mut timeline = Timeline::default();
+            events.iter().for_each(|(time, event)| timeline.add(event.clone(), *time));
+            timeline.text(ALL)
+        };
+        let texts: Vec<String> = nodes.iter().map(text).collect();
+        merge(texts.iter().enumerate().map(|(at, text)| (at.to_string(), &**text)), sight)
+    }
+
+    #[test]
+    fn a_failover_is_shown_once_however_late_a_node_learns_of_it() {
+        let role = |state: &str| Event {
+            fact: Some(("role b".to_owned(), state.to_owned())),
+            ..Event::new(Kind::Failover, state.to_owned())
+        };
+        let witness = [(10, role("primary")), (20, role("replica")), (30, role("primary"))];
+        let restarted = [(11, role("primary")), (900_000, role("primary"))];
+        let all = merged(&[&restarted, &witness], ALL);
+        let shown: Vec<_> = all.iter().map(|it| (it.event.time_ms, it.nodes.len())).collect();
+        assert_eq!(shown, [(30, 2), (20, 1), (10, 2)]);
+    }
+
+    #[test]
+    fn a_flush_of_all_shards_is_added_up_and_names_only_what_may_be_listed() {
+        let cause = |port| Cause::new(b"app", format!("10.0.0.9:{port}"), b"cron");
+        let first =
+            [(10, Event::flush(None, 3).by(cause(1))), (20, Event::user("was set", b"ann"))];
+        let second = [(15, Event::flush(None, 4).by(cause(2)))];
+        let json = |sight| serde_json::to_string(&merged(&[&first, &second], sight)).unwrap();
+        for (users, clients) in [(true, true), (true, false), (false, true), (false, false)] {
+            let json = json(Sight { users, clients });
+            assert!(json.contains(r#""keys":7"#), "{json}");
+            let shown = ["app", "ann", "cron", "10.0.0.9"].map(|name| json.contains(name));
+            assert_eq!(shown, [users, users, clients, clients], "{json}");
+        }
+    }
+}
