@@ -17,15 +17,16 @@ const children = new Set();
 process.on("exit", () => children.forEach((child) => child.kill("SIGKILL")));
 ["SIGINT", "SIGTERM"].forEach((signal) => process.on(signal, () => process.exit(1)));
 
-/** Starts a program that ends with this process at the latest. Returns the function that kills it. */
+/** Starts a program that ends with this process at the latest. Returns the function that kills it, whose `signal` sends others. */
 export function start(program, args) {
   const child = spawn(program, args, { stdio: "ignore" });
   const exited = once(child, "exit");
   children.add(child);
-  return async () => {
+  const kill = async () => {
     child.kill("SIGKILL");
     await exited;
   };
+  return Object.assign(kill, { signal: (name) => child.kill(name) });
 }
 
 /** Waits until `check` returns something true without throwing, and returns that. */

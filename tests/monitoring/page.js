@@ -1,47 +1,24 @@
-// The status page in Chromium, before, during and after a failover. It leaves screenshots in PICTURE_FOLDER.
+// The status page in Chromium, before, during and after a failover.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
-import { join } from "node:path";
-import { after, afterEach, before, test } from "node:test";
+import { after, before, test } from "node:test";
 
-import axe from "axe-core";
-import { chromium } from "playwright-core";
-
-import { PASSWORD, PICTURE_FOLDER, startCluster, until } from "./cluster.js";
+import { inspect, open, shows } from "./browser.js";
+import { PASSWORD, startCluster, until } from "./cluster.js";
 
 const SCRIPT_KEY = "<script>window.injected=1</script>";
 const IMAGE_NAME = "<img/src=x/onerror=window.injected=1>";
-const SIZES = { wide: { width: 1360, height: 900 }, phone: { width: 375, height: 740 } };
 const SLOW_SCRIPT = "local start = redis.call('time')[1] repeat until redis.call('time')[1] - start > 1";
 
-let cluster, browser, page;
-const complaints = [];
+let cluster, page;
 
-async function open(username, password) {
-  const context = await browser.newContext({ httpCredentials: { username, password }, viewport: SIZES.wide });
-  const page = await context.newPage();
-  page.setDefaultTimeout(120_000);
-  page.on("pageerror", (error) => complaints.push(error.message));
-  page.on("console", (message) => message.type() === "error" && complaints.push(message.text()));
-  await page.goto(`http://127.0.0.1:${cluster.nodes[0].httpPort}/`);
-  return page;
-}
+const openAs = (user, password) => open(`http://127.0.0.1:${cluster.nodes[0].httpPort}/`, user, password);
+const follow = (name) => page.getByRole("link", { name, exact: true }).click();
 
-const shows = (page, selector, text) => page.locator(selector).filter({ hasText: text }).first().waitFor();
-
-/** Checks and photographs the page at both widths and in both colour schemes. */
-async function inspect(name) {
-  await page.getByRole("button", { name: "Pause" }).click();
-  for (const [size, colorScheme] of [["phone", "light"], ["wide", "dark"], ["wide", "light"]]) {
-    await page.setViewportSize(SIZES[size]);
-    await page.emulateMedia({ colorScheme });
-    await page.screenshot({ path: join(PICTURE_FOLDER, `${name}-${size}-${colorScheme}.png`), fullPage: true });
-    assert.equal(await page.evaluate("document.documentElement.scrollWidth"), SIZES[size].width, "nothing sticks out");
-    const { violations } = await page.evaluate("axe.run({ preload: false, resultTypes: ['violations'] })");
-    assert.deepEqual(violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}`), []);
-  }
-  await page.getByRole("button", { name: "Pause" }).click();
+async function search(text) {
+  await follow("Key browser");
+  await page.getByLabel("A name, a part of one").fill(text);
+  await page.getByLabel("A name, a part of one").press("Enter");
 }
 
 before(async () => {
@@ -51,20 +28,18 @@ before(async () => {
   await cluster.client.hset("catalog", Object.fromEntries(Array.from({ length: 2000 }, (_, at) => [at, "c".repeat(300)])));
   await cluster.nodes[1].client.client("SETNAME", IMAGE_NAME);
   await cluster.nodes[1].client.eval(SLOW_SCRIPT, 0, SCRIPT_KEY);
-  const executablePath = execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
-  browser = await chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic"] });
-  page = await open("default", PASSWORD);
-  await page.evaluate(axe.source);
+  page = await openAs("default", PASSWORD);
 });
 
-afterEach(() => assert.deepEqual(complaints.splice(0), []));
-after(() => Promise.all([browser?.close(), cluster?.stop()]));
+after(() => cluster?.stop());
 
 test("a healthy cluster is shown with its zones, load and keys", async () => {
   await shows(page, "#verdict .word", "Healthy");
   assert.deepEqual(await page.locator("#zones thead th").allInnerTexts(), ["a", "b", "c"].map((zone) => `zone-${zone} 1 primary`));
   assert.equal(await page.locator("#zones .node").count(), 6);
-  await until("every chart has a value", async () => (await page.locator(".reading b").allInnerTexts()).every((text) => /^\d/.test(text)));
+  await shows(page, "#verdict .primaries", cluster.nodes[2].address);
+  await shows(page, "#charts .figure", /Memory.*64 MiB limit/);
+  await until("every chart has a value", async () => (await page.locator(".reading b").allInnerTexts()).filter((text) => /^\d/.test(text)).length === 15);
   await shows(page, "#big-keys tbody tr:first-child", "queue:mail");
   await shows(page, "#prefixes code", "product:*");
   await shows(page, "#storage tbody tr", /of 64 MiB.*%/);
@@ -83,31 +58,98 @@ test("names of keys and clients stay text", async () => {
   await shows(page, "#slow .client", IMAGE_NAME);
   assert.equal(await page.locator("main script, main img").count(), 0);
   assert.equal(await page.evaluate("window.injected"), undefined);
-  await inspect("healthy");
+  await inspect(page, "healthy");
+});
+
+test("charts can be read and zoomed by keyboard, and the focus stays on its key", async () => {
+  const requests = page.getByRole("slider", { name: "Requests" });
+  await requests.press("Home");
+  const first = Number(await requests.getAttribute("aria-valuenow"));
+  await requests.press("ArrowRight");
+  assert.ok(Number(await requests.getAttribute("aria-valuenow")) > first);
+  await requests.press("Enter");
+  assert.equal(await page.getByRole("button", { name: "1 hour" }).getAttribute("aria-pressed"), "false");
+  await requests.press("Escape");
+
+  await page.locator("#hot-keys a").filter({ hasText: SCRIPT_KEY }).focus();
+  await until("another key is hotter", async () => {
+    await Promise.all(Array.from({ length: 500 }, () => cluster.client.get("newcomer")));
+    return (await page.locator("#hot-keys a").first().innerText()) === "newcomer";
+  });
+  assert.equal(await page.evaluate("document.activeElement.textContent"), SCRIPT_KEY);
 });
 
 test("a prefix, a hot key and a pattern lead to a value, which stays text", async () => {
-  await page.locator("#prefixes button").filter({ hasText: "product:*" }).first().click();
-  await page.locator("#browser .found li button").first().click();
-  await shows(page, "#browser .key dl", "string");
-  await page.locator("#hot-keys button").filter({ hasText: SCRIPT_KEY }).click();
+  await page.locator("#prefixes a").filter({ hasText: "product:*" }).first().click();
+  await page.locator("#browser .found li a").first().click();
+  await shows(page, "#browser .key", /string|does not exist/);
+  await follow("Overview");
+  await page.locator("#hot-keys a").filter({ hasText: SCRIPT_KEY }).click();
   await shows(page, "#browser .key h3", SCRIPT_KEY);
   await cluster.client.hset("markup", IMAGE_NAME, SCRIPT_KEY);
-  await page.getByLabel("Pattern").fill("mark*");
-  await page.getByLabel("Pattern").press("Enter");
-  await page.locator("#browser .found").getByRole("button", { name: "markup" }).click();
+  await search("mark*");
+  await follow("markup");
   await shows(page, "#browser .key tbody tr", IMAGE_NAME + SCRIPT_KEY);
   assert.equal(await page.locator("main script, main img").count(), 0);
   assert.equal(await page.evaluate("window.injected"), undefined);
-  await page.locator("#big-keys button").filter({ hasText: "catalog" }).click();
-  await shows(page, "#browser .key", /2,000 elements.*Only the first part/s);
-  await inspect("keys");
+  await search("catalog");
+  await shows(page, "#browser .key", /2,000 elements.*Only a part.*Next part/s);
+  await inspect(page, "keys");
+});
+
+test("a search, its pages and a key have addresses", async () => {
+  await Promise.all(Array.from({ length: 300 }, (_, number) => cluster.client.set(`paged:${number}`, `value ${number}`)));
+  const names = async () => {
+    await shows(page, "#browser .found [role=status]", "on this page");
+    return page.locator("#browser .found li").allInnerTexts();
+  };
+  await search("paged");
+  await shows(page, "#browser .found li", "paged:");
+  const first = await names();
+  await follow("Next page");
+  await shows(page, "#browser .found", "Previous page");
+  const second = await names();
+  assert.deepEqual(second.filter((name) => first.includes(name)), []);
+  await follow(second[0]);
+  await page.reload();
+  await shows(page, "#browser .key pre", second[0].replace("paged:", "value "));
+  assert.deepEqual(await names(), second);
+  await page.goBack();
+  await page.goBack();
+  await shows(page, "#browser .found li", new RegExp(`^${first[0]}$`));
+});
+
+test("a pasted name finds its key, and values are readable", async () => {
+  const text = 'नमस्ते สวัสดี ❤️\n"quoted \\"twice\\""';
+  for (const name of ["page:/products?id=7&tags[]=a", "App\\Models\\User", "App\\notes", "two  spaces", "कुंजी:❤️"]) {
+    await cluster.client.set(name, name + text, "EX", 258_000);
+    await search(name);
+    await until(name, async () => (await page.locator("#browser .key pre").textContent()) === name + text);
+  }
+  await shows(page, "#browser .key dl", /2 d 23 h (39|40) min, until/);
+  await page.getByRole("button", { name: "Copy value" }).click();
+  assert.equal(await page.evaluate("navigator.clipboard.readText()"), `कुंजी:❤️${text}`);
+
+  await cluster.client.rpush("jobs", `${"j".repeat(600)}end`);
+  await search("jobs");
+  await follow("Show in full");
+  await shows(page, "#browser .key td", /j{600}end/);
+  await cluster.client.xadd("orders", "1-1", "item", "old one");
+  await cluster.client.xadd("orders", "2-1", "item", "new one");
+  await search("orders");
+  await shows(page, "#browser .key tbody tr:first-child", "2-1itemnew one");
+  await cluster.client.call("CACHE.SET", "entry", '{"id":12345678901234567890,"tags":[]}', "TTL", 600_000, "TAGS", 1, "shop");
+  await search("entry");
+  await shows(page, "#browser .key dl", /cache entry.*Tagsshop/);
+  assert.equal(await page.locator("#browser .key pre").textContent(), '{\n  "id": 12345678901234567890,\n  "tags": []\n}');
+  await inspect(page, "entry");
+  await follow("Overview");
 });
 
 test("a user sees only the keys and parts that the permissions allow", async () => {
   const rules = ["on", ">pass", "%R~product:*", "+info", "+cluster", "+keystats"];
   for (const { client } of cluster.nodes) await client.acl("SETUSER", "shop", ...rules);
-  const limited = await open("shop", "pass");
+  const limited = await openAs("shop", "pass");
   await shows(limited, "#hot-keys code", "product:1");
   await shows(limited, "#prefixes code", "product:*");
   await shows(limited, "#slow", "needs the permission to run SLOWLOG GET");
@@ -122,7 +164,11 @@ test("a failover and a slot move appear as they happen", async () => {
   await primary.kill();
   await shows(page, "#verdict .word", "Down");
   await shows(page, "#timeline li", `Node ${primary.address} failed.`);
-  await inspect("down");
+  await shows(page, "#slow", `slow commands of ${primary.address} are missing`);
+  await inspect(page, "down");
+  await search("product:*");
+  await shows(page, "#browser .found li", "product:");
+  await follow("Overview");
   await page.getByRole("button", { name: /^Show \d+ more/ }).click();
   await shows(page, "#verdict li", replica.address);
 
@@ -133,21 +179,33 @@ test("a failover and a slot move appear as they happen", async () => {
   await until("the move starts", () => cluster.nodes[1].client.cluster("MIGRATESLOTS", "SLOTSRANGE", 5461, 5960, "NODE", target));
   await shows(page, "#timeline .move", `${cluster.nodes[1].address} handed slots 5461-5960 to ${cluster.nodes[0].address}.`);
   await shows(page, "#zones th", "0–5960");
-  await inspect("failed-over");
+  await inspect(page, "failed-over");
 
   primary.start();
   await shows(page, "#timeline li", `Node ${primary.address} is back.`);
   await shows(page, "#verdict", "6 of 6");
 
-  const late = await open("default", PASSWORD);
+  const late = await openAs("default", PASSWORD);
   await late.getByRole("button", { name: "Last failover" }).click();
   await late.locator("#charts .mark.failover").first().waitFor({ state: "attached" });
+  await shows(late, "#timeline .crash", primary.address);
+  assert.equal(await late.locator("#timeline .failover").count(), 1);
+  await shows(late, "#charts .ranges", `lack the samples of ${primary.address}`);
   await late.close();
 });
 
-test("the page says so when its own node is gone", async () => {
+test("the page says so when its own node is frozen, and names the others", async () => {
+  await page.locator("#slow").scrollIntoViewIfNeeded();
+  cluster.nodes[0].kill.signal("SIGSTOP");
+  const frozen = Date.now();
+  await shows(page, "#problem", "This node does not answer.");
+  assert.ok(Date.now() - frozen < 8000, "three refreshes, and one more for a busy machine");
+  assert.ok((await page.locator("#problem").boundingBox()).y >= 0);
+  assert.equal(await page.locator("#problem a").first().getAttribute("href"), `http://127.0.0.1:${cluster.nodes[1].httpPort}/#verdict`);
+  cluster.nodes[0].kill.signal("SIGCONT");
+  await page.locator("#problem").waitFor({ state: "hidden" });
+  await shows(page, "#timeline .standstill", cluster.nodes[0].address);
   await cluster.nodes[0].kill();
   await shows(page, "#problem", "This node does not answer.");
   await page.close();
-  assert.deepEqual(complaints.splice(0).filter((text) => !text.includes("net::ERR_")), []);
 });

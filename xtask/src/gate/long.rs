@@ -319,7 +319,7 @@ pub const LONG: Tier = Tier {
             "status-page",
             "Chromium shows the status page",
             &[Node, Need::Chromium],
-            &[Check("monitoring page")],
+            &[Check("monitoring page logins incidents")],
         ).covering(&[paths::MONITORING]),
         step(
             "clients",

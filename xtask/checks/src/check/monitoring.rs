@@ -9,7 +9,7 @@ use larder_testing::{Folder, free_ports};
 
 use crate::foreign;
 
-const PARTS: [&str; 2] = ["prometheus", "page"];
+const PARTS: [&str; 4] = ["prometheus", "page", "logins", "incidents"];
 /// Six client ports, six HTTP ports, and that of Prometheus.
 const PORTS: u16 = 13;
 
@@ -17,12 +17,12 @@ const PORTS: u16 = 13;
 pub struct Args {
     #[command(flatten)]
     subject: Subject,
-    /// The parts to run; both by default.
+    /// The parts to run; all by default.
     #[arg(value_parser = PARTS)]
     parts: Vec<String>,
 }
 
-/// Runs the parts that are named, or both.
+/// Runs the parts that are named, or all.
 pub fn run(args: &Args) -> Result<()> {
     let subject = args.subject.tested();
     let scripts = foreign::node("monitoring/node", &foreign::root().join("tests/monitoring"))?;
