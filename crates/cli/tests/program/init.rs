@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use larder_net::{KeyFile, TlsConfig, TlsFiles};
 use larder_testing::Folder;
 use serde_json::{Value, json};
 
@@ -76,7 +77,7 @@ fn a_further_run_changes_only_what_was_asked() {
     assert_eq!(changed("init p --renew", "Copy"), ["node.crt node.key"; 3].join(" "));
     assert_eq!(
         changed("init p 10.0.0.4=a", "cluster.json.new"),
-        "cluster-urls haproxy-a.cfg haproxy-b.cfg haproxy-c.cfg haproxy.cfg backup.env prometheus.yml larder.conf larder.conf larder.conf profile.json nodes"
+        "cluster-urls haproxy-a.cfg haproxy-b.cfg haproxy-c.cfg haproxy.cfg backup.env prometheus.yml larder.conf node.crt node.key larder.conf node.crt node.key larder.conf node.crt node.key profile.json nodes"
     );
     let balancer = fs::read_to_string(folder.path("p/application/haproxy-a.cfg")).unwrap();
     assert!(balancer.contains(" 10.0.0.4:6380\n") && balancer.matches(":6380 backup").count() == 3);
@@ -85,6 +86,48 @@ fn a_further_run_changes_only_what_was_asked() {
     expect(&folder, "init p --rotate-ca finish", false, "next step is --rotate-ca trust");
     fs::remove_file(folder.path("p/passwords/node")).unwrap();
     expect(&folder, "init p", false, "Restore it");
+}
+
+#[test]
+fn every_certificate_lists_every_host_that_a_url_has_named() {
+    let folder = Folder::new("init-hosts");
+    let lists = |machine: &str, hosts: &[&str]| {
+        let [certificate, key] =
+            ["crt", "key"].map(|kind| folder.path(&format!("p/nodes/{machine}/node.{kind}")));
+        let own = KeyFile { certificate, key, pass: String::new() };
+        let tls = TlsConfig::read(&TlsFiles::new(own)).unwrap();
+        hosts.iter().all(|host| tls.is_issued_for(host))
+    };
+    let hosts = ["10.0.0.1", "fd00::2", "cache.example", "d"];
+    expect(&folder, INIT, true, "");
+    assert!(hosts[..3].iter().all(|machine| lists(machine, &hosts[..3])));
+    expect(&folder, "init p d=a --remove 10.0.0.1", true, "Copy the changed folders before");
+    assert!(hosts[1..].iter().all(|machine| lists(machine, &hosts)));
+
+    // Release 0.7 gave each node only its own name.
+    expect(&folder, "tls-init own d", true, "");
+    for kind in ["crt", "key"] {
+        let own = folder.path(&format!("own/server.{kind}"));
+        fs::copy(&own, folder.path(&format!("p/nodes/d/node.{kind}"))).unwrap();
+        fs::copy(&own, folder.path(&format!("own/node.{kind}"))).unwrap();
+    }
+    expect(
+        &folder,
+        "init p",
+        true,
+        "of d do not list all of these hosts: 10.0.0.1, cache.example,",
+    );
+    expect(&folder, "init p --renew", true, "");
+    assert!(lists("d", &hosts));
+
+    expect(&folder, "init q d=a localhost=b --certificates own", true, "");
+    expect(&folder, "init q --remove d", true, "");
+    expect(&folder, "tls-init other e", true, "");
+    for kind in ["crt", "key"] {
+        let [from, to] = ["server", "node"].map(|it| folder.path(&format!("other/{it}.{kind}")));
+        fs::rename(from, to).unwrap();
+    }
+    expect(&folder, "init q e=a --certificates other --renew", true, "these hosts: d. A Go client");
 }
 
 #[test]
