@@ -4,6 +4,7 @@
 //! - Parts for one slot are under way on only one link at a time, so they run in order.
 //! - A refused part did not run. It is repeated until its deadline, unless a later part for the same key has run meanwhile.
 //! - A write that was sent and not answered is never repeated (`loss`).
+//! - Invalidations do not wait long behind a reply (`overtaking`).
 //! - Parts that wait for an owner keep their order with those of other clients (`order`).
 //!
 //! Commands and messages write into the client's output as they always do. [`Queue::hold_back`] moves what they wrote behind the
@@ -14,6 +15,7 @@ mod answers;
 mod blocking;
 mod loss;
 mod order;
+mod overtaking;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,6 +29,7 @@ use self::absence::Silence;
 use self::blocking::Interrupt;
 pub use self::loss::Lost;
 use self::order::Standing;
+use self::overtaking::Copies;
 use crate::frame::{HOME_IS_AWAY, TIMED_OUT, error};
 use crate::join::{Join, Joined, Plan};
 use crate::line::Member;
@@ -239,6 +242,8 @@ pub struct Queue {
     loaded: Vec<(LinkId, u32)>,
     /// The blocked request that is being [recalled](Queue::recall), or was once the queue is empty.
     recalled: Vec<u8>,
+    /// The invalidations that may overtake the pending replies, in their order.
+    copies: Vec<Copies>,
 }
 
 impl Queue {
@@ -315,7 +320,7 @@ impl Queue {
 
     /// The bytes that the queue holds.
     pub fn memory(&self) -> usize {
-        self.bytes + self.places.capacity() * size_of::<Place>()
+        self.bytes + self.copied_bytes() + self.places.capacity() * size_of::<Place>()
     }
 
     /// The bytes of the first reply's finished parts.
@@ -414,12 +419,13 @@ impl Queue {
     /// Moves the output that was written since the last pending reply was added behind that reply.
     pub fn hold_back(&mut self, out: &mut Vec<u8>) {
         let Some(last) = self.places.back_mut() else { return };
-        if !self.is_cut_off {
-            last.after.extend_from_slice(out.get(self.ordered..).unwrap_or_default());
-            self.bytes += out.len().saturating_sub(self.ordered);
-        }
+        let held = out.get(self.ordered..).filter(|_| !self.is_cut_off).unwrap_or_default();
+        let len = held.len();
+        last.after.extend_from_slice(held);
+        self.bytes += len;
         out.truncate(self.ordered);
         self.pass_pushes(out);
+        self.copy_invalidations(len);
     }
 
     /// The output has been sent or dropped, apart from `left` bytes. Nothing was written since [`Queue::hold_back`].
@@ -599,7 +605,9 @@ impl Queue {
                         _ => deadline,
                     };
                     let mut next = self.place_of(plan, is_wanted, deadline);
-                    if !self.is_empty() {
+                    if self.is_empty() {
+                        self.renumber_copies();
+                    } else {
                         // A pipelined request is being split. It keeps its position here and in the line.
                         self.first -= 1;
                         next.arrival = place.arrival;
@@ -617,12 +625,14 @@ impl Queue {
                         ..next
                     });
                     self.ordered = out.len();
+                    self.drop_copies();
                     return true;
                 }
             }
             out.extend_from_slice(&after);
         }
         self.ordered = out.len();
+        self.drop_copies();
         if self.is_empty() {
             self.places.shrink_to(WINDOW_FIRST);
             self.loaded.clear();

@@ -178,6 +178,11 @@ impl Forwarder {
         touch(&mut self.touched, token);
     }
 
+    /// Has a client looked at after a few milliseconds.
+    pub fn touch_soon(&mut self, token: u64) {
+        self.timed.insert(token);
+    }
+
     /// Handles an event of a link's socket.
     pub fn on_event(&mut self, turn: Turn<'_>, state: &mut WorkerState, event: Event) {
         let id = LinkId(event.token.0 - TOKENS);

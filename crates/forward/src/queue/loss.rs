@@ -95,5 +95,7 @@ impl Queue {
                 position = self.places.range(..position).position(is_overtaken).unwrap_or(position);
             }
         }
+        // The end of its connection makes the client drop its cache.
+        self.copies = Vec::new();
     }
 }

@@ -210,6 +210,9 @@ impl Worker {
             return true;
         }
         connection.replies.hold_back(&mut session.out);
+        if connection.replies.pass_invalidations(&mut session.out, self.now) {
+            self.forwarder.touch_soon(token);
+        }
         let waiting = session.unsent() + connection.replies.backlog();
         let waiting = waiting.saturating_sub(connection.replies.largest_reply());
         if waiting <= BACKLOG_BYTES_MIN

@@ -132,6 +132,25 @@ fn a_shard_that_has_long_been_failed_fails_requests_at_once() {
 }
 
 #[test]
+fn an_invalidation_overtakes_the_reply_of_a_silent_shard_and_follows_it_again() {
+    let mut world = World::two_shards("");
+    let client = world.connect(ENTRY);
+    world.ask(client, "HELLO 3; CLIENT TRACKING ON; SET a far; SET b old; GET b");
+    world.freeze(OWNER);
+    world.send(client, "GET a; GET b");
+    world.ask(ENTRY, "SET b new");
+    world.advance(millis(100));
+    assert_eq!(world.replies(client), "[invalidate [b]]");
+    // Later ones do not wait at all.
+    world.send(client, "GET c");
+    world.ask(ENTRY, "SET c new");
+    assert_eq!(world.replies(client), "[invalidate [c]]");
+    world.resume(OWNER);
+    world.advance(millis(100));
+    assert_eq!(world.replies(client), "far; old; [invalidate [b]]; nil; [invalidate [c]]");
+}
+
+#[test]
 fn a_listener_drops_its_cache_when_the_reader_s_node_is_silent_or_gone() {
     const FLUSH: &str = "[message __redis__:invalidate nil]";
     let mut world = World::two_shards("cluster-node-timeout 5000");
