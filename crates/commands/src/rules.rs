@@ -133,11 +133,29 @@ impl Rules {
         Rules { specials: self.specials | 1 << special as u32, ..self }
     }
 
+    /// The route of one request, which its options may decide.
+    #[inline]
+    pub fn route_of(&self, args: Args<'_>) -> Route {
+        let is_condition = |at| args.is(at, "NX") || args.is(at, "XX");
+        match self.forwarding {
+            Forwarding::CountedPairs if !options_after_pairs(args).any(is_condition) => {
+                Route::Split(Merge::AllSucceeded)
+            }
+            _ => self.route,
+        }
+    }
+
     /// Whether the special case applies.
     #[inline]
     pub const fn has(&self, special: Special) -> bool {
         self.specials & 1 << special as u32 != 0
     }
+}
+
+/// The positions of the options of a command with [`Forwarding::CountedPairs`].
+pub(crate) fn options_after_pairs(args: Args<'_>) -> std::ops::Range<usize> {
+    let pairs = args.i64(1).ok().and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
+    pairs.saturating_mul(2).saturating_add(2)..args.len()
 }
 
 /// The rules of writes that several rows share.
@@ -267,6 +285,8 @@ pub enum Forwarding {
     },
     /// Across slots, the entry node reads copies of the keys and combines them.
     Combine(Algebra),
+    /// A count, its pairs of a key and a value, and options. It is split by slot, unless NX or XX makes it depend on all keys.
+    CountedPairs,
     /// A link sends it in place of the named command when the owner lacks the script, so it has that command's rights there.
     SuppliesSourceFor(&'static str),
     /// The entry node answers alone if it knows all the scripts that are named. Read from the subcommand's row.

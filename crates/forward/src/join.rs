@@ -105,6 +105,14 @@ impl Plan {
         Plan { is_alone: false, ..Plan::alone(parts, Join::Nothing) }
     }
 
+    /// Has OK inserted into the reply to EXEC at these ascending positions, for commands that were not sent.
+    pub fn answer_ok_at(&mut self, positions: Vec<usize>) {
+        if !positions.is_empty() {
+            let others = std::mem::replace(&mut self.join, Join::Nothing);
+            self.join = Join::WithOks(Box::new(others), positions);
+        }
+    }
+
     /// Adds parts whose replies the plan only waits for.
     pub fn wait_for(&mut self, parts: Vec<Part>) {
         self.parts.extend(parts);
@@ -139,14 +147,14 @@ impl fmt::Debug for Splitter {
 }
 
 impl Splitter {
-    /// Whether the command can be split.
-    pub(crate) fn applies(self) -> bool {
+    /// Whether a request can be split.
+    pub(crate) fn applies(self, request: &Request<'_>) -> bool {
         matches!(self.row.rules.forwarding, Forwarding::Combine(_) | Forwarding::PopsFirst)
-            || matches!(self.row.rules.route, Route::Split(_))
+            || matches!(request.route(), Route::Split(_))
     }
 
     pub(crate) fn plan(self, request: &Request<'_>) -> Result<Plan, CommandError> {
-        match (self.row.rules.forwarding, self.row.rules.route) {
+        match (self.row.rules.forwarding, request.route()) {
             (Forwarding::Combine(algebra), _) => {
                 let (parts, combine) = Combine::begin(algebra, request, self.version, self.caching);
                 Ok(Plan::alone(parts, Join::Combine(Box::new(combine))))
@@ -202,6 +210,8 @@ pub enum Join {
     Watched(Version),
     /// The replies of a transaction that was split by slot.
     Transaction(Vec<SplitCommand>),
+    /// The reply to EXEC, which lacks an OK at each of these positions.
+    WithOks(Box<Join>, Vec<usize>),
     /// The reply to SCAN, which began in this slot.
     Scan(Slot),
     /// The same in an unsharded database, where one node has all slots.
@@ -312,6 +322,10 @@ impl Join {
             }
             Join::Split(merge, order) => of_split(merge, &order, replies),
             Join::Transaction(commands) => of_transaction(&commands, replies),
+            Join::WithOks(others, positions) => match others.of(replies, node, topology) {
+                Joined::Reply(reply) => with_oks(&reply, &positions).unwrap_or(reply),
+                other => return other,
+            },
             Join::Scan(slot) => match node.filter(|_| !is_error(first)) {
                 Some(node) => scan::reply(first, slot, node, topology).unwrap_or_else(unexpected),
                 None => first.to_vec(),
@@ -332,6 +346,17 @@ impl Join {
 /// The reply to a transaction that a watched key has aborted.
 pub(crate) fn null_array(version: Version) -> Vec<u8> {
     if version == Version::Resp3 { b"_\r\n".to_vec() } else { b"*-1\r\n".to_vec() }
+}
+
+/// `None` if the transaction has not run.
+fn with_oks(reply: &[u8], positions: &[usize]) -> Option<Vec<u8>> {
+    let (mut others, mut all) = (elements(reply)?.into_iter(), Vec::new());
+    for position in positions {
+        all.extend(others.by_ref().take(position - all.len()));
+        all.push(&b"+OK\r\n"[..]);
+    }
+    all.extend(others);
+    Some(array(&all))
 }
 
 fn joined_lists(replies: &[&[u8]], version: Version) -> Vec<u8> {

@@ -132,7 +132,7 @@ impl Planner<'_> {
         if self.topology.is_one_shard {
             let part = Part {
                 has_several_slots: true,
-                may_split: splitter.applies(),
+                may_split: splitter.applies(request),
                 ..whole(slot, request)
             };
             let join = if part.may_split { Join::OrSplit(splitter) } else { Join::Only };

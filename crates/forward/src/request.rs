@@ -49,7 +49,7 @@ impl<'a> Request<'a> {
 
     /// Where the request runs.
     pub fn route(&self) -> Route {
-        match self.row.rules.route {
+        match self.row.rules.route_of(self.args) {
             Route::Owner | Route::Split(_) if self.keys.is_empty() => Route::Primary,
             route => route,
         }

@@ -11,9 +11,11 @@ use crate::request::Request;
 /// The commands that a request is split into.
 pub(crate) struct Split<'a> {
     /// The words of each command, ascending by slot.
-    pub commands: Vec<(Slot, Vec<&'a [u8]>)>,
+    commands: Vec<(Slot, Vec<&'a [u8]>)>,
     /// For each key of the request, the position of its command.
     pub order: Vec<usize>,
+    /// The words before the first key: the command's name, and the count of keys if it has one.
+    head: usize,
     /// The words for each key: 2 if a value follows it.
     step: usize,
     /// The words behind the last key that every command gets, such as the path of JSON.MGET.
@@ -26,37 +28,53 @@ impl<'a> Split<'a> {
     /// # Errors
     /// The last key lacks its value. No command may run then.
     pub(crate) fn of(request: &Request<'a>) -> Result<Split<'a>, CommandError> {
-        let tail = match request.row.keys.first().map(|spec| spec.find) {
-            Some(Find::Range { last: last @ ..0, .. }) => last.unsigned_abs() as usize - 1,
-            _ => 0,
+        let (head, tail) = match request.row.keys.first().map(|spec| spec.find) {
+            Some(Find::Range { last: last @ ..0, .. }) => (1, last.unsigned_abs() as usize - 1),
+            Some(Find::KeyNum { .. }) => {
+                (2, request.args.len().saturating_sub(2 + 2 * request.keys.len()))
+            }
+            _ => (1, 0),
         };
         let end = request.args.len() - tail;
         let step = match request.keys.as_slice() {
             [(first, _), (second, _), ..] => second - first,
-            _ => end - 1,
+            _ => end - head,
         };
-        if request.keys.len() * step != end - 1 {
+        if request.keys.len() * step != end - head {
             return Err(CommandError::arity(request.row.name));
         }
         let mut by_slot: BTreeMap<Slot, Vec<&[u8]>> = BTreeMap::new();
         for (at, slot) in &request.keys {
-            let words = by_slot.entry(*slot).or_insert_with(|| vec![request.args.at(0)]);
+            let words = by_slot.entry(*slot).or_insert_with(|| request.args.span(0, head).to_vec());
             words.extend(request.args.span(*at, step));
         }
         by_slot.values_mut().for_each(|words| words.extend(request.args.from(end)));
         let commands: Vec<_> = by_slot.into_iter().collect();
         let position = |slot| commands.partition_point(|(other, _)| *other < slot);
         let order = request.slots().map(position).collect();
-        Ok(Split { commands, order, step, tail })
+        Ok(Split { commands, order, head, step, tail })
+    }
+
+    /// The slot and the words of each command.
+    pub(crate) fn commands(&self) -> impl Iterator<Item = (Slot, &[&'a [u8]])> {
+        self.commands.iter().map(|(slot, words)| (*slot, words.as_slice()))
+    }
+
+    /// Adds one of the commands to a part. A count of keys becomes that of the command's own.
+    pub(crate) fn add(&self, part: &mut Part, request: &Request<'_>, words: &[&[u8]]) {
+        let (head, rest) = words.split_at(self.head);
+        let [name, _] = head else { return part.add_request(request, words) };
+        let count = ((rest.len() - self.tail) / self.step).to_string();
+        part.add_request(request, &[&[name, count.as_bytes()], rest].concat());
     }
 
     /// One part for each command.
     pub(crate) fn parts(&self, request: &Request<'_>) -> impl Iterator<Item = Part> {
         self.commands.iter().map(move |(slot, words)| {
             let mut part = Part::empty(Target::Slot(*slot));
-            part.add_request(request, words);
-            let keys = words.iter().take(words.len() - self.tail).skip(1).step_by(self.step);
-            keys.for_each(|key| part.add_key(key));
+            self.add(&mut part, request, words);
+            let keys = words.iter().take(words.len() - self.tail).skip(self.head);
+            keys.step_by(self.step).for_each(|key| part.add_key(key));
             part
         })
     }

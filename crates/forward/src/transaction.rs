@@ -1,4 +1,6 @@
 //! Plans EXEC. The entry node has queued the commands, and sends them all at once.
+//!
+//! Some clients ignore an error in the reply to EXEC. So the [`Outlook`] finds the same refusals while the commands are queued.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +16,8 @@ use crate::plan::{CROSS_SLOT, NO_SHARD, Planner, cross_slot_without, with_source
 use crate::request::{Request, Route};
 use crate::split::Split;
 use crate::topology::{may_stay_home, message_slot};
+
+const SPLIT_OPTION: &str = "forward-split-transactions";
 
 /// The keys that a client watches.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +50,106 @@ pub fn script_flushes(nodes: impl Iterator<Item = NodeId>) -> Vec<Part> {
     nodes.map(|node| Part::for_node(node, &[b"SCRIPT", b"FLUSH"], Absence::Ignored)).collect()
 }
 
+/// What decides whether a transaction can be forwarded, apart from its commands.
+#[derive(Clone, Copy, Debug)]
+pub struct Setting {
+    /// One shard owns all slots, and none of them is migrating.
+    pub is_one_shard: bool,
+    /// The selected database is unsharded.
+    pub is_unsharded: bool,
+    /// `forward-split-transactions`.
+    pub splits: bool,
+    /// The client watches keys.
+    pub watches: bool,
+}
+
+/// What the commands that are queued so far mean for forwarding. It grows command by command, because a queue may be long.
+#[derive(Debug, Default)]
+pub struct Outlook {
+    first: Option<Slot>,
+    has_several_slots: bool,
+    /// One command needs keys of several slots at once.
+    is_atomic: bool,
+    /// The transaction cannot run on the entry node.
+    leaves: bool,
+    /// The refusal of the first command that cannot be forwarded.
+    barred: Option<CommandError>,
+}
+
+impl Outlook {
+    /// The outlook of an empty transaction, whose client watches keys of these slots. `leaves`: they are on another node.
+    pub fn new(watched: impl Iterator<Item = Slot>, leaves: bool) -> Outlook {
+        let mut outlook = Outlook { leaves, ..Outlook::default() };
+        watched.for_each(|slot| outlook.add_slot(slot));
+        outlook
+    }
+
+    fn add_slot(&mut self, slot: Slot) {
+        self.has_several_slots |= *self.first.get_or_insert(slot) != slot;
+    }
+
+    /// Adds the next command. `leaves`: the entry node cannot run it.
+    ///
+    /// # Errors
+    /// The transaction can no longer run, whichever commands follow.
+    pub fn add(
+        &mut self,
+        request: &Request<'_>,
+        leaves: bool,
+        setting: Setting,
+    ) -> Result<(), CommandError> {
+        request.slots().for_each(|slot| self.add_slot(slot));
+        let first = request.slots().next();
+        self.is_atomic |= request.slots().any(|slot| Some(slot) != first)
+            && !matches!(request.route(), Route::Split(_));
+        let is_spread = self.has_several_slots && !setting.is_one_shard;
+        self.leaves |= leaves || is_spread;
+        if self.barred.is_none() {
+            self.barred = check(request, setting.is_one_shard, setting.is_unsharded).err();
+        }
+        match &self.barred {
+            Some(refusal) if self.leaves => Err(refusal.clone()),
+            _ if is_spread && (setting.watches || self.is_atomic) => Err(CROSS_SLOT),
+            _ if is_spread && !setting.splits => Err(cross_slot_without(SPLIT_OPTION)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Refuses a command that would change the link instead of the client's connection, or would miss the other shards.
+fn check(
+    request: &Request<'_>,
+    is_one_shard: bool,
+    is_unsharded: bool,
+) -> Result<(), CommandError> {
+    let is_allowed = match request.route() {
+        Route::Owner | Route::Split(_) | Route::Primary => true,
+        Route::All { .. } | Route::Scan | Route::EverySlot | Route::Nodes(_) => {
+            is_one_shard || is_unsharded && may_stay_home(request.row)
+        }
+        // The node that runs the transaction may not hold the cursor.
+        Route::Entry if matches!(request.row.rules.forwarding, Forwarding::Search(_)) => false,
+        Route::Entry => {
+            let subscribes = request.has(Flags::PUBSUB.or(Flags::NOSCRIPT));
+            let is_of_connection = matches!(request.row.group, Group::Connection | Group::Cluster)
+                && !request.row.rules.has(Special::SelfContained);
+            !(subscribes || is_of_connection || request.has(Flags::ADMIN))
+        }
+    };
+    if is_allowed {
+        return Ok(());
+    }
+    let name = String::from_utf8_lossy(request.args.at(0)).to_ascii_uppercase();
+    let cure = match request.route() != Route::Entry && may_stay_home(request.row) {
+        true => format!("{CURE}, or send"),
+        false => "Send".to_owned(),
+    };
+    Err(CommandError::new(format!(
+        "EXECABORT Transaction discarded because of: {name} cannot be part of a forwarded transaction. \
+             {cure} it outside MULTI"
+    )))
+}
+
 impl Planner<'_> {
     /// The plan for a transaction; `None` if it is aborted because its watch is lost.
     ///
@@ -56,7 +160,9 @@ impl Planner<'_> {
         requests: &[Request<'_>],
         watch: Watch<'_>,
     ) -> Result<Option<Plan>, CommandError> {
-        requests.iter().try_for_each(|request| self.check(request))?;
+        requests
+            .iter()
+            .try_for_each(|it| check(it, self.topology.is_one_shard, self.is_unsharded))?;
         let mut slots = requests.iter().flat_map(Request::slots).chain(watch.slots.iter().copied());
         let home = only_publishes(requests).then(message_slot);
         let home = home.or(self.is_unsharded.then_some(Slot::HOME)).or(self.topology.home);
@@ -70,7 +176,7 @@ impl Planner<'_> {
             }
             return match self.split(requests, slot) {
                 plan if self.options.splits_transactions => plan.map(Some),
-                Ok(_) => Err(cross_slot_without("forward-split-transactions")),
+                Ok(_) => Err(cross_slot_without(SPLIT_OPTION)),
                 Err(_) => Err(CROSS_SLOT),
             };
         }
@@ -93,37 +199,6 @@ impl Planner<'_> {
             plan.wait_for(script_flushes(self.topology.others.iter().copied()));
         }
         Ok(Some(plan))
-    }
-
-    /// Refuses a command that would change the link instead of the client's connection, or would miss the other shards.
-    fn check(&self, request: &Request<'_>) -> Result<(), CommandError> {
-        let is_allowed = match request.route() {
-            Route::Owner | Route::Split(_) | Route::Primary => true,
-            Route::All { .. } | Route::Scan | Route::EverySlot | Route::Nodes(_) => {
-                self.topology.is_one_shard || self.is_unsharded && may_stay_home(request.row)
-            }
-            // The node that runs the transaction may not hold the cursor.
-            Route::Entry if matches!(request.row.rules.forwarding, Forwarding::Search(_)) => false,
-            Route::Entry => {
-                let subscribes = request.has(Flags::PUBSUB.or(Flags::NOSCRIPT));
-                let is_of_connection =
-                    matches!(request.row.group, Group::Connection | Group::Cluster)
-                        && !request.row.rules.has(Special::SelfContained);
-                !(subscribes || is_of_connection || request.has(Flags::ADMIN))
-            }
-        };
-        if is_allowed {
-            return Ok(());
-        }
-        let name = String::from_utf8_lossy(request.args.at(0)).to_ascii_uppercase();
-        let cure = match request.route() != Route::Entry && may_stay_home(request.row) {
-            true => format!("{CURE}, or send"),
-            false => "Send".to_owned(),
-        };
-        Err(CommandError::new(format!(
-            "EXECABORT Transaction discarded because of: {name} cannot be part of a forwarded transaction. \
-             {cure} it outside MULTI"
-        )))
     }
 
     /// NOSCRIPT within a transaction cannot be repaired afterwards, so a known script is sent with its source.
@@ -161,8 +236,8 @@ impl Planner<'_> {
                 }
                 Route::Split(merge) => {
                     let split = Split::of(request)?;
-                    for (slot, words) in &split.commands {
-                        add(*slot, &|part| part.add_request(request, words));
+                    for (slot, words) in split.commands() {
+                        add(slot, &|part| split.add(part, request, words));
                     }
                     Some((merge, split.order))
                 }

@@ -4,7 +4,7 @@ use super::comparison::compares;
 use crate::access::Access;
 use crate::args::Args;
 use crate::cost::{self, Cost};
-use crate::rules::{Merge, Route, Rules, Special, Touches};
+use crate::rules::{Forwarding, Merge, Route, Rules, Special, Touches, options_after_pairs};
 use crate::sharing::{Invalidates, Rule, Shared};
 use crate::table::{Begin, Command, Find, Flags, Group, KeySpec};
 
@@ -41,11 +41,10 @@ const GETDEL: Rules = Rules::merge(Rule::DeleteString).invalidates(Invalidates::
 
 /// The options of MSETEX follow its pairs.
 const MSETEX: Rules = Rules::write(Shared::ByOptions(|args| {
-    let pairs = args.i64(1).ok().and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
-    let keeps_ttl =
-        (pairs.saturating_mul(2).saturating_add(2)..args.len()).any(|at| args.is(at, "KEEPTTL"));
+    let keeps_ttl = options_after_pairs(args).any(|at| args.is(at, "KEEPTTL"));
     Ok(if keeps_ttl { Rule::Edit { is_unconditional: true } } else { Rule::Replace })
-}));
+}))
+.forwarding(Forwarding::CountedPairs);
 
 /// DELEX looks at the value only for a condition.
 const DELEX_KEY: Touches = Touches::KeysByOptions {

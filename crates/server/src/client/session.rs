@@ -11,11 +11,12 @@ use larder_acl::User;
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_cluster::replication::{Offset, Position, ReplicaState, ReplicationId};
-use larder_commands::Flags;
 use larder_commands::cost::Estimate;
 use larder_commands::omitted::Omitted;
 use larder_commands::rules::{Rules, Special};
+use larder_commands::{CommandError, Flags};
 use larder_forward::sequence::Sequence;
+use larder_forward::transaction::Outlook;
 use larder_forward::written::Written;
 use larder_net::PeerAddr;
 use larder_protocol::reply::{Reply, Version};
@@ -358,6 +359,10 @@ pub struct Multi {
     pub bytes: usize,
     /// A command was refused: EXEC will refuse all.
     pub broken: bool,
+    /// Why it cannot be forwarded, if that was the refusal. EXEC repeats it.
+    pub refusal: Option<Box<CommandError>>,
+    /// What its commands mean for forwarding, unless this node has all slots.
+    pub outlook: Option<Box<Outlook>>,
     /// Some command needs memory: EXEC is refused when it is used up.
     pub needs_memory: bool,
     /// Some command may change data.

@@ -21,7 +21,7 @@ use crate::control::persistence;
 use crate::control::scripting::{self, Invocation};
 use crate::dispatch::listings;
 use crate::dispatch::outcome::Retry;
-use crate::dispatch::queue::{BROKEN, resolve_one};
+use crate::dispatch::queue::{broken, resolve_one};
 use crate::dispatch::recorder::CompletedCommand;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::dispatch::{rights, running};
@@ -193,7 +193,7 @@ fn exec(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
     if multi.broken {
         forget_watches(&server.node.engine, call.session);
-        return Err(BROKEN);
+        return Err(broken(&multi));
     }
     if call.others.is_some() {
         call.in_exec = true;

@@ -6,19 +6,20 @@ use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::routing::Role;
 use larder_commands::rules::Forwarding;
-use larder_commands::{Args, CommandError};
+use larder_commands::{Args, Command, CommandError};
 use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_engine::restrictions::Restriction;
+use larder_forward::plan::needs_one_shard;
 use larder_forward::request::{Request, Route};
 use larder_forward::scan;
 use larder_forward::sequence::Sequence;
 use larder_forward::topology::{may_stay_home, message_slot};
-use larder_forward::transaction::only_publishes;
+use larder_forward::transaction::{Outlook, Setting, only_publishes};
 use larder_protocol::Version;
 use larder_script::ScriptDigest;
 
-use super::queue;
+use super::{multi_slot, queue};
 use crate::client::session::{Multi, PortRole, ReplicationPart, Session, Via};
 use crate::server::Server;
 
@@ -57,16 +58,7 @@ pub(super) fn of_request(
     {
         return Site::Here;
     }
-    // The routing table learns a moment later that a sync has begun.
-    let lacks_copy = server.node.engine.restrictions.has_any(LACKING_COPY);
-    let port = if lacks_copy { PortRole::General } else { session.port };
-    let here = Here {
-        server,
-        is_unsharded: server.node.engine.keyspace.is_unsharded(session.db),
-        port,
-        is_serving: server.cluster.is_before_deadline(now),
-        may_overtake: may_overtake(server, session),
-    };
+    let here = Here::of(server, session, now);
     let is_here = match &session.multi {
         Some(multi) if entry.is_exec && !multi.broken => here.runs_transaction(session, multi),
         Some(_) if here.has_all_slots() => true,
@@ -79,6 +71,46 @@ pub(super) fn of_request(
         }
     };
     if is_here { Site::Here } else { Site::Elsewhere }
+}
+
+/// Refuses a command that is about to be queued, if its transaction could then not run. `remote` has the slots of the keys that
+/// the session watches on other nodes.
+pub(super) fn foresee(
+    server: &Server,
+    session: &mut Session,
+    (entry, args): (Entry, Args<'_>),
+    (remote, now): (&[Slot], Millis),
+) -> Result<(), CommandError> {
+    let engine = &server.node.engine;
+    // The line of waiting requests may be empty again at EXEC.
+    let here = Here { may_overtake: false, ..Here::of(server, session, now) };
+    if here.has_all_slots() && !session.watches.is_remote
+        || queue::selects(engine, (entry.command, args), session.db)
+    {
+        return Ok(());
+    }
+    let Session { multi, watches, .. } = session;
+    let Some(multi) = multi.as_mut().filter(|multi| !multi.broken) else { return Ok(()) };
+    let outlook = multi.outlook.get_or_insert_with(|| {
+        let own = watches.keys.keys().map(|(db, key)| engine.keyspace.routing_slot_of(*db, key));
+        Box::new(Outlook::new(own.chain(remote.iter().copied()), watches.is_remote))
+    });
+    let (table, request) =
+        (server.cluster.table(), Request::new(entry.command, args, here.is_unsharded));
+    let setting = Setting {
+        is_one_shard: table.shards <= 1 && table.migrating.is_empty() && table.importing.is_empty(),
+        is_unsharded: here.is_unsharded,
+        splits: server.node.config().forward_split_transactions,
+        watches: watches.changed.is_some(),
+    };
+    let Err(refusal) = outlook.add(&request, !here.runs_queued(&request), setting) else {
+        return Ok(());
+    };
+    multi.refusal = Some(Box::new(refusal.clone()));
+    if needs_one_shard(&refusal) {
+        multi_slot::note_refusal(server, session, "exec");
+    }
+    Err(refusal)
 }
 
 /// Whether a script or message without keys was forwarded to the only primary, which this node no longer is. The script could
@@ -131,7 +163,19 @@ struct Here<'s> {
     may_overtake: bool,
 }
 
-impl Here<'_> {
+impl<'s> Here<'s> {
+    fn of(server: &'s Server, session: &Session, now: Millis) -> Here<'s> {
+        // The routing table learns a moment later that a sync has begun.
+        let lacks_copy = server.node.engine.restrictions.has_any(LACKING_COPY);
+        Here {
+            server,
+            is_unsharded: server.node.engine.keyspace.is_unsharded(session.db),
+            port: if lacks_copy { PortRole::General } else { session.port },
+            is_serving: server.cluster.is_before_deadline(now),
+            may_overtake: may_overtake(server, session),
+        }
+    }
+
     fn has_slot(&self, slot: Slot) -> bool {
         self.is_serving
             && self.server.cluster.is_open_to(self.port, slot.get())
@@ -203,25 +247,39 @@ impl Here<'_> {
         let keyspace = &self.server.node.engine.keyspace;
         let watched =
             session.watches.keys.keys().map(|(db, key)| keyspace.routing_slot_of(*db, key));
-        let is_whole = self.is_unsharded && self.port != PortRole::Reader && self.has_home();
         self.has_together(requests.iter().flat_map(Request::slots).chain(watched))
-            && requests.iter().all(|it| is_whole && may_stay_home(it.row) || self.runs(it))
+            && requests.iter().all(|it| self.runs_queued(it))
+    }
+
+    fn runs_queued(&self, request: &Request<'_>) -> bool {
+        let is_whole = self.is_unsharded && self.port != PortRole::Reader && self.has_home();
+        is_whole && may_stay_home(request.row) || self.runs(request)
     }
 }
 
-/// The queued commands of a session's transaction, with their routes. A SELECT among them keeps the kind of the database.
+/// The queued commands of a session's transaction, with their routes, but without its [`idle_selects`]. Any other SELECT among them
+/// keeps the kind of the database.
 pub fn requests_of<'q>(
     engine: &Engine,
     session: &Session,
     words: &'q [Vec<&'q [u8]>],
 ) -> Vec<Request<'q>> {
     let is_unsharded = engine.keyspace.is_unsharded(session.db);
-    let of = |words: &'q Vec<&'q [u8]>| {
-        let args = Args::new(words);
-        let Some(entry) = engine.registry.find(args.at(0)) else {
-            unreachable!("only known commands are queued")
-        };
-        Request::new(entry.command, args, is_unsharded)
+    let commands = words.iter().map(|words| command_of(engine, words));
+    let sent = commands.filter(|command| !queue::selects(engine, *command, session.db));
+    sent.map(|(row, args)| Request::new(row, args, is_unsharded)).collect()
+}
+
+/// The positions of the queued commands that select the current database. The entry node answers them itself.
+pub fn idle_selects(engine: &Engine, session: &Session, words: &[Vec<&[u8]>]) -> Vec<usize> {
+    let is_idle = |words| queue::selects(engine, command_of(engine, words), session.db);
+    words.iter().enumerate().filter(|(_, words)| is_idle(words)).map(|(at, _)| at).collect()
+}
+
+fn command_of<'q>(engine: &Engine, words: &'q [&'q [u8]]) -> (&'static Command, Args<'q>) {
+    let args = Args::new(words);
+    let Some(entry) = engine.registry.find(args.at(0)) else {
+        unreachable!("only known commands are queued")
     };
-    words.iter().map(of).collect()
+    (entry.command, args)
 }

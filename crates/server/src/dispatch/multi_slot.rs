@@ -43,7 +43,7 @@ pub(super) fn note_request(server: &Server, session: &Session, request: &Request
         if session.watches.keys.is_empty() { "forward-split-transactions" } else { NO_OPTION }
     } else {
         let is_queued = session.multi.is_some();
-        let option = match (row.rules.route, row.rules.forwarding) {
+        let option = match (row.rules.route_of(request.args), row.rules.forwarding) {
             (Route::Owner, Forwarding::Combine(_) | Forwarding::PopsFirst) if !is_queued => return,
             (Route::Owner, Forwarding::Rename { .. }) if !is_queued => {
                 "forward-rename-across-slots"

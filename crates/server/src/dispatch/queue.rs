@@ -1,7 +1,7 @@
 //! The queue of an open transaction. `control::transactions` has the commands that begin and run it.
 
 use larder_commands::rules::{Special, Touches};
-use larder_commands::{Args, CommandError, Flags};
+use larder_commands::{Args, Command, CommandError, Flags};
 use larder_engine::Engine;
 use larder_protocol::reply::Reply;
 use larder_store::DbIndex;
@@ -13,8 +13,23 @@ use crate::server::Server;
 use crate::server::leaving::forget_watches;
 
 /// The reply to EXEC after a command was refused.
-pub const BROKEN: CommandError =
-    CommandError::text("EXECABORT Transaction discarded because of previous errors.");
+pub fn broken(multi: &Multi) -> CommandError {
+    const BROKEN: CommandError =
+        CommandError::text("EXECABORT Transaction discarded because of previous errors.");
+    multi.refusal.as_deref().map_or(BROKEN, discarded)
+}
+
+fn discarded(fault: &CommandError) -> CommandError {
+    const DISCARDED: &[u8] = b"EXECABORT Transaction discarded because of: ";
+    let text = fault.as_bytes();
+    let reason = text.strip_prefix(b"ERR ").or(text.strip_prefix(DISCARDED)).unwrap_or(text);
+    CommandError::quoting([DISCARDED, reason].concat())
+}
+
+/// Whether a request selects the database `db`. StackExchange.Redis queues such a SELECT of the current one after each script.
+pub fn selects(engine: &Engine, (row, args): (&Command, Args<'_>), db: DbIndex) -> bool {
+    matches!(row.rules.touches, Touches::NextDatabase) && database_at(engine, args, 1) == Some(db)
+}
 
 /// Queues a request, which has these flags.
 pub fn queue(engine: &Engine, session: &mut Session, request: &Request<'_>, flags: Flags) {
@@ -30,14 +45,14 @@ pub fn queue(engine: &Engine, session: &mut Session, request: &Request<'_>, flag
         // One that fails leaves the database as it is.
         multi.selected = database_at(engine, args, 1).or(multi.selected);
     }
-    add_to_plan(&mut multi.plan, request);
+    add_to_plan(&mut multi.plan, request, selects(engine, (entry.command, args), session.db));
     let queued = Queued::new(args);
     multi.bytes += queued.memory();
     multi.queue.push(queued);
     Reply::new(&mut session.out, session.version).simple("QUEUED");
 }
 
-fn add_to_plan(plan: &mut Plan, request: &Request<'_>) {
+fn add_to_plan(plan: &mut Plan, request: &Request<'_>, changes_nothing: bool) {
     let (entry, args) = (request.entry, request.args);
     for key in &request.keys {
         if plan.slots.last() != Some(&key.at.slot) {
@@ -49,6 +64,7 @@ fn add_to_plan(plan: &mut Plan, request: &Request<'_>) {
     plan.has_control |= entry.control.is_some();
     plan.has_scripts |= entry.runs_scripts;
     plan.needs_exclusive |= match entry.control {
+        Some(_) if changes_nothing => false,
         Some(_) => !entry.runs_scripts && !entry.command.rules.has(Special::SelfContained),
         None => entry.command.needs_whole_keyspace(args),
     };
@@ -64,9 +80,7 @@ pub fn database_at(engine: &Engine, args: Args<'_>, at: usize) -> Option<DbIndex
 pub fn abort(server: &Server, session: &mut Session, fault: &CommandError) -> CommandError {
     session.multi = None;
     forget_watches(&server.node.engine, session);
-    let text = fault.as_bytes();
-    let reason = text.strip_prefix(b"ERR ").unwrap_or(text);
-    CommandError::quoting([b"EXECABORT Transaction discarded because of: ", reason].concat())
+    discarded(fault)
 }
 
 /// The queued requests as arguments.

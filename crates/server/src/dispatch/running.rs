@@ -21,11 +21,11 @@ use super::admission::Attempt;
 use super::outcome::{Outcome, Retry, Stop};
 use super::recorder::CompletedCommand;
 use super::runner::{Call, CommandRunner, ControlTable};
-use super::{fetching, gates, limits, long, queue, routing, subcommands};
+use super::{fetching, forwarding, gates, limits, long, queue, routing, subcommands};
 use crate::blocking::Waiter;
 use crate::client::connection::Connection;
 use crate::client::flow::Wait;
-use crate::client::session::{ReplyMode, Running, Session};
+use crate::client::session::{ReplyMode, Running, Session, Via};
 use crate::execution::{Caller, Execution, Origin};
 use crate::node::client_slots::Others;
 use crate::node::disk_wait;
@@ -88,6 +88,14 @@ impl CommandRunner<'_> {
         };
         let queues = session.multi.is_some() && !entry.command.rules.has(Special::NotQueued);
         if queues {
+            if session.via == Via::Forwarding {
+                let watch = self.connection.as_ref().and_then(|it| it.forwarding.watch.as_ref());
+                let place = (watch.map_or(&[][..], |watch| &watch.slots), self.now);
+                if let Err(fault) = forwarding::foresee(self.server, session, (entry, args), place)
+                {
+                    return self.refuse(session, args, fault.into());
+                }
+            }
             let (start, wanted) = (session.out.len(), session.takes_reply());
             let mut flags = gates::flags_of(entry, args);
             // EXEC is judged like a write, then.

@@ -23,7 +23,7 @@ use crate::client::connection::Client;
 use crate::client::session::{PortRole, Session};
 use crate::control::scripting::{Code, may_need_several_nodes};
 use crate::dispatch::forwarding::{
-    check_written, lacks_session_shard, publishes_here, requests_of,
+    check_written, idle_selects, lacks_session_shard, publishes_here, requests_of,
 };
 use crate::dispatch::multi_slot;
 use crate::dispatch::queue::{self, words_of};
@@ -287,7 +287,7 @@ fn plan_transaction(
     };
     forget_watches(&server.node.engine, session);
     if multi.broken {
-        return Err(queue::BROKEN);
+        return Err(queue::broken(&multi));
     }
     let words = words_of(&multi);
     let requests = requests_of(&server.node.engine, session, &words);
@@ -297,8 +297,13 @@ fn plan_transaction(
     }
     let wide_scripts = requests.iter().filter(|request| learn_script(server, request)).count();
     let mut plan = planner.transaction(&requests, Watch { slots: &slots, place })?;
-    if let Some(plan) = plan.as_mut().filter(|_| wide_scripts > 0) {
-        plan.require_whole_scripts();
+    if let Some(plan) = &mut plan {
+        if wide_scripts > 0 {
+            plan.require_whole_scripts();
+        }
+        if requests.len() < words.len() {
+            plan.answer_ok_at(idle_selects(&server.node.engine, session, &words));
+        }
     }
     Ok(plan)
 }

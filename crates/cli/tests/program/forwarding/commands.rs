@@ -104,6 +104,16 @@ fn scan(cluster: &Cluster, client: &mut Plain) {
     cluster.move_slot(SLOT_OF_A, 0, 1);
 }
 
+/// The refusal comes at that command and at no earlier one, and EXEC repeats it.
+#[track_caller]
+fn refuses_last_queued(client: &mut Plain, lines: &str, words: &str) {
+    let (earlier, last) = lines.rsplit_once("; ").unwrap();
+    client.ask(earlier);
+    client.expect_in_last(last, words);
+    let reply = client.0.ask_error("EXEC");
+    assert!(reply.starts_with("EXECABORT") && reply.contains(words), "{reply}");
+}
+
 fn transactions(cluster: &Cluster, client: &mut Plain) {
     client.expect("MULTI; INCR a; PING; INCR {a}x; EXEC", "OK; QUEUED; QUEUED; QUEUED; [1 PONG 1]");
     client.expect_in_last("WATCH a; GET a; MULTI; INCR a; EXEC", "[2]");
@@ -118,8 +128,31 @@ fn transactions(cluster: &Cluster, client: &mut Plain) {
     client.expect_in_last("MULTI; PING; INCR a; NOTHING; EXEC", "EXECABORT");
     client.expect_in_last("MULTI; INCR a; SELECT 1; EXEC", "SELECT cannot be part");
     client.expect_in_last("MULTI; FLUSHDB; EXEC", "FLUSHDB cannot be part");
-    client.expect_in_last("MULTI; INCR b; INCR c; EXEC", "CROSSSLOT");
+    refuses_last_queued(client, "MULTI; INCR b; INCR c", "CROSSSLOT");
+    refuses_last_queued(client, "WATCH a; MULTI; INCR b", "CROSSSLOT");
+    refuses_last_queued(client, "MULTI; CLIENT GETNAME; INCR a", "CLIENT cannot be part");
+    refuses_last_queued(client, "MULTI; FLUSHDB", "FLUSHDB cannot be part");
+    client.expect_in_last("MULTI; CLIENT GETNAME; EXEC", "[nil]");
+    for key in ["{a}n", "{b}n"] {
+        let script = format!("EVAL \"return redis.call('INCR', KEYS[1])\" 1 {key}");
+        let lines =
+            format!("MULTI; SELECT 0; {script}; SELECT 0; SELECT 0; DEL {key}; SELECT 0; EXEC");
+        client.expect_in_last(&lines, "[OK 1 OK OK 1 OK]");
+        client.expect_in_last(&format!("WATCH {key}; MULTI; SELECT 0; EXEC"), "[OK]");
+        client.expect_in_last(&format!("WATCH {key}; INCR {key}; MULTI; SELECT 0; EXEC"), "nil");
+        client.expect(&format!("DEL {key}"), "1");
+    }
+    let pairs = "MSETEX 3 {a}p 1 {b}p NX {a}q 3";
+    client.expect(&format!("{pairs} EXAT 9000000000; MGET {{a}}p {{b}}p {{a}}q"), "1; [1 NX 3]");
+    client.expect("EXPIRETIME {a}q; EXPIRETIME {b}p", "9000000000; 9000000000");
+    client.expect_in_last(&format!("{pairs} EX 9 nx"), "CROSSSLOT");
+    client.expect_in_last(&format!("{pairs} EX"), "syntax error");
     cluster.configure("forward-split-transactions yes");
+    client.expect_in_last(
+        &format!("MULTI; {pairs} PX 9000; SELECT 0; DEL {{a}}p {{b}}p {{a}}q; EXEC"),
+        "[1 OK 3]",
+    );
+    refuses_last_queued(client, "MULTI; INCR a; INCR b; SMOVE c d x", "CROSSSLOT");
     let django = "MULTI; MSET d 1 b 2; EXPIRE d 9; PING; INCR b; MGET a b d; DEL d b; EXEC";
     client.expect_in_last(django, "[OK 1 PONG 3 [5 3 1] 2]");
     client.expect_in_last("WATCH a; MULTI; INCR a; INCR b; EXEC", "CROSSSLOT");

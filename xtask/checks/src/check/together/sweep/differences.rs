@@ -52,6 +52,7 @@ const REFUSALS: &[&str] = &[
     "FCALL read 2 a b",
     "FCALL_RO read 2 a b",
     "WATCH a b",
+    "MSETEX 2 a 1 b 2 NX",
     "XREAD STREAMS a b 0 0",
     "XREADGROUP GROUP 1 1 STREAMS a b 0 0",
     "MIGRATE 127.0.0.1 0 \"\" 0 1 KEYS a b",
@@ -125,6 +126,9 @@ pub fn probe(launcher: &Launcher, references: &[Reference]) -> Result<BTreeSet<D
         let difference = Difference::of_error(line, &reply);
         seen.insert(difference.with_context(|| format!("`{line}` got {reply}"))?);
     }
+    // Only a SELECT of another database is refused.
+    let reply = play(&mut connect(entry)?, "MULTI ; GET b ; SELECT 1")?;
+    seen.extend(Difference::of_error("SELECT", &reply));
     // The other cases are data commands with keys, which run wherever their keys are.
     for Reference { case, .. } in references.iter().filter(|it| it.case.batch != Batch::Plain) {
         seen.extend(probe_wrapped(entry, case)?);
@@ -160,9 +164,12 @@ fn probe_wrapped(entry: &Node, case: &Case) -> Result<Vec<Difference>> {
         seen.extend(shown(IN_SCRIPT, &render(&client.try_ask_any([&script[..], words].concat())?)));
     }
     play(&mut client, "MULTI ; GET b")?;
-    // The other replies come from commands that run at once, or that a lone server refuses within MULTI too.
-    if client.try_ask_any(words)?.as_bytes() == Some(b"QUEUED") {
-        seen.extend(shown(IN_TRANSACTION, &play(&mut client, "EXEC")?));
+    let reply = client.try_ask_any(words)?;
+    seen.extend(shown(IN_TRANSACTION, &render(&reply)));
+    // The other replies come from commands that run at once, or that are refused.
+    if reply.as_bytes() == Some(b"QUEUED") {
+        let is_late = shown(IN_TRANSACTION, &play(&mut client, "EXEC")?).is_some();
+        ensure!(!is_late, "{} is queued, and refused only at EXEC", case.command);
     }
     Ok(seen)
 }
