@@ -50,6 +50,12 @@ pub fn is_in_doubt(table: &RoutingTable) -> bool {
         || !matches!(table.state, ClusterState::Ok | ClusterState::Down(DownReason::SlotsUncovered))
 }
 
+/// Whether some node has a Sentinel port.
+#[must_use]
+pub fn has_sentinels(table: &RoutingTable) -> bool {
+    table.nodes.iter().filter_map(|node| node.services).any(|it| it.sentinel != Ports::default())
+}
+
 impl<'t> Directory<'t> {
     /// `None` if no primary is known to have a forwarding port.
     #[must_use]

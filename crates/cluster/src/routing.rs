@@ -101,6 +101,21 @@ pub struct RoutingNode {
     pub services: Option<ServicePorts>,
     /// It is a replica with a reader port, and neither lags nor syncs.
     pub serves_copy: bool,
+    /// Whether it may run writes of Sentinel clients.
+    pub intake: Intake,
+}
+
+/// Whether a node's forwarding port may run writes of Sentinel clients. They repeat their unanswered requests when they learn of
+/// another primary, so the Sentinel ports name a successor only when its predecessor's intake is over.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Intake {
+    /// It has no such clients. Nodes of release 0.7 always say that.
+    #[default]
+    Over,
+    /// It serves them, as the primary or for its successor.
+    Open,
+    /// It closes its port, and answers their last requests.
+    Ending,
 }
 
 /// The ports of a node for clients that know no cluster.

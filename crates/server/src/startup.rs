@@ -392,6 +392,7 @@ fn keep_running(
             signal => shutdown::ask_by_signal(server, i32::try_from(signal).unwrap_or(0)),
         }
         shutdown::tick(server);
+        cluster::sentinel::review_switch(&**server);
     }
 }
 

@@ -121,6 +121,8 @@ struct Queues {
     blocked_since: Option<Millis>,
     /// Since when forwarding clients are being closed.
     draining_since: Option<Millis>,
+    /// The last promotion for which the readers were closed.
+    promoted: Millis,
 }
 
 /// The thread's own part.

@@ -8,7 +8,7 @@
 //!
 //! Later versions may append fields.
 
-use crate::routing::{Listing, Ports, ServicePorts};
+use crate::routing::{Intake, Listing, Ports, ServicePorts};
 
 const SERVES_COPY: u16 = 1;
 const SHORT_LEASE: u16 = 2;
@@ -20,6 +20,8 @@ const DISK_FAILS: u16 = 64;
 const BEHIND: u16 = 1 << 10;
 const UNREPLICATED_WRITES: u16 = 1 << 11;
 const TOOK_OVER_BEHIND: u16 = 1 << 12;
+const INTAKE_OPEN: u16 = 1 << 14;
+const INTAKE_ENDING: u16 = 1 << 15;
 
 /// What a node announces about its services.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +30,8 @@ pub struct ServiceNotice {
     pub ports: ServicePorts,
     /// It is a replica with a reader port, and neither lags nor syncs.
     pub serves_copy: bool,
+    /// Whether it may run writes of Sentinel clients.
+    pub intake: Intake,
     /// As a primary, it stops serving soon after its links have closed.
     pub has_short_lease: bool,
     /// It is a replica that was in sync until its primary's links closed and its port began to refuse connections.
@@ -54,6 +58,8 @@ impl ServiceNotice {
             (BEHIND, self.is_behind),
             (UNREPLICATED_WRITES, self.has_unreplicated_writes),
             (TOOK_OVER_BEHIND, self.took_over_behind),
+            (INTAKE_OPEN, self.intake == Intake::Open),
+            (INTAKE_ENDING, self.intake == Intake::Ending),
             (HIDDEN, listing.is_hidden),
             (NEVER_PROMOTED, listing.is_never_promoted),
         ];
@@ -73,6 +79,11 @@ impl ServiceNotice {
         Some(ServiceNotice {
             ports: ServicePorts { forward: pair()?, reader: pair()?, sentinel: pair()?, listing },
             serves_copy: flags & SERVES_COPY != 0,
+            intake: match flags & (INTAKE_OPEN | INTAKE_ENDING) {
+                0 => Intake::Over,
+                INTAKE_OPEN => Intake::Open,
+                _ => Intake::Ending,
+            },
             has_short_lease: flags & SHORT_LEASE != 0,
             is_behind: flags & BEHIND != 0,
             has_unreplicated_writes: flags & UNREPLICATED_WRITES != 0,

@@ -47,6 +47,8 @@ pub struct Core {
     pub(super) current_epoch: u64,
     /// The unsharded databases, which the core only records in nodes.conf.
     pub(super) unsharded: DatabaseSet,
+    /// The state of the forwarding port, which the core only announces.
+    pub(super) intake: crate::routing::Intake,
     pub(super) stats: Stats,
     pub(super) output: Output,
     pub(super) ticks: u64,
@@ -91,6 +93,7 @@ impl Core {
             data: start.data,
             current_epoch: 0,
             unsharded: DatabaseSet::EMPTY,
+            intake: Default::default(),
             stats: Stats::default(),
             output: Output::default(),
             ticks: 0,

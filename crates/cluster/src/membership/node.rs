@@ -333,6 +333,7 @@ impl Node {
             is_keeper: self.keeper == Some(true),
             services: self.services.map(|notice| notice.ports),
             serves_copy: self.services.is_some_and(|notice| notice.serves_copy),
+            intake: self.services.map(|notice| notice.intake).unwrap_or_default(),
         }
     }
 

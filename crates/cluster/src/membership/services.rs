@@ -8,7 +8,7 @@ use crate::bus::{Extensions, FailoverNotice, ServiceNotice, status};
 use crate::node_id::NodeId;
 use crate::replication::SyncState;
 use crate::roster::flaws::{self, Flaw};
-use crate::routing::Ports;
+use crate::routing::{Intake, Ports};
 
 /// The figures of a node that change too often for the routing table.
 #[derive(Clone, Copy, Debug, Default)]
@@ -79,12 +79,18 @@ impl Core {
         Voters { all: self.members.voters(), reachable, quorum: self.members.quorum() }
     }
 
+    /// Sets what this node announces from the next event on. It may be called during a save. Returns whether that is a change.
+    pub fn set_intake(&mut self, intake: Intake) -> bool {
+        std::mem::replace(&mut self.intake, intake) != intake
+    }
+
     /// Tells all nodes at once if this node's notice has changed. Part of every event.
     pub(super) fn review_services(&mut self) {
         let primary = self.followed_node();
         let notice = ServiceNotice {
             ports: self.settings.services,
             serves_copy: self.has_reader_port() && primary.is_some_and(|it| self.is_current(it)),
+            intake: self.intake,
             has_short_lease: self.allows_quick_failover(),
             disk_works: Some(self.has_reliable_disk() && !self.has_incomplete_aof()),
             is_behind: self

@@ -38,6 +38,8 @@ pub struct Forwarding {
     pub is_leaving: bool,
     /// A shutdown waits for the clients that hold a copy of this pointer.
     pub presence: Option<Arc<()>>,
+    /// It is a reader that is to be closed, because its node was promoted.
+    pub is_dismissed: bool,
     /// How far the node has come in closing it, because the node is leaving.
     pub parting: Option<Parting>,
     /// The scripts that a proxy's client has used, oldest first. They move with it.

@@ -230,6 +230,7 @@ impl Bus {
     fn take(&mut self, request: Request) {
         match request {
             Request::Look => self.obey(),
+            Request::Announce => self.tell(Event::Data(report(&*self.server))),
             Request::Command(command, waiter) => self.command(command, Waiting::Client(waiter)),
             Request::Ask(command, sender) => self.command(command, Waiting::Thread(sender)),
             Request::SetSlot(slot, change, patience, waiter) => {

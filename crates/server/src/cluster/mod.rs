@@ -101,6 +101,8 @@ pub enum Request {
     Ask(Command, SyncSender<Result<String, String>>),
     /// The state of the data has changed in a way that matters to the core.
     Look,
+    /// The core has something to announce at once.
+    Announce,
 }
 
 /// See the head of this file.
@@ -110,8 +112,8 @@ pub struct Cluster {
     open: AtomicSlotSet,
     /// The slots that the reader port reads from this replica's copy.
     copied: AtomicSlotSet,
-    /// The table that the subscribers of the Sentinel port know.
-    announced: Mutex<Option<Arc<RoutingTable>>>,
+    /// What the clients of the Sentinel port have been told.
+    announcements: sentinel::Announcements,
     table: RwLock<Arc<RoutingTable>>,
     /// The core's latest table. It becomes `table` once nodes.conf is written.
     newest: RwLock<Arc<RoutingTable>>,
@@ -175,7 +177,7 @@ impl Cluster {
             on,
             open: AtomicSlotSet::new(&open),
             copied: AtomicSlotSet::new(&SlotSet::new()),
-            announced: Mutex::default(),
+            announcements: sentinel::Announcements::default(),
             table: RwLock::new(Arc::new(RoutingTable::empty())),
             newest: RwLock::new(Arc::new(RoutingTable::empty())),
             before_removal: RwLock::default(),

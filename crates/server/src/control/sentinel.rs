@@ -4,15 +4,17 @@
 mod records;
 
 use larder_cluster::directory::{Directory, is_in_doubt};
-use larder_cluster::membership::Voters;
-use larder_cluster::routing::RoutingTable;
+use larder_cluster::membership::{SwitchRefusal, Voters};
+use larder_cluster::routing::Intake;
 use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
 use self::records::{Service, write, write_all};
+use crate::client::flow::Wait;
 use crate::client::session::PortRole;
-use crate::cluster::sentinel::approach_of;
+use crate::cluster::sentinel::{Listed, approach_of};
 use crate::dispatch::gates::{LOADING, unknown_command};
+use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::{Call, ControlCommand};
 
 /// The row.
@@ -69,8 +71,9 @@ fn sentinel(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
         return Err(unknown_command(args));
     }
     let server = call.runner.server;
-    let (table, config) = (server.cluster.table(), server.node.config());
-    let (approach, is_in_doubt) = (approach_of(call.client()), doubts(call, &table));
+    let config = server.node.config();
+    let Listed { table, predecessor } = server.cluster.listed(&config);
+    let (approach, is_in_doubt) = (approach_of(call.client()), doubts(call));
     let directory = Directory::of(&table, &approach);
     let mut services = config.sentinel_names.split_whitespace().filter_map(|name| {
         Some(Service { server, name, directory: directory.as_ref()?, is_in_doubt })
@@ -85,6 +88,13 @@ fn sentinel(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
         && config.sentinel_names.split_whitespace().any(|name| name.as_bytes() == args.at(2))
     {
         call.session.close();
+        return Ok(());
+    }
+    let names_primary = subcommand.ends_with("addr-by-name")
+        || ["master", "masters", "primary", "primaries"].contains(&subcommand);
+    if names_primary && predecessor == Intake::Ending {
+        // The former primary would refuse the client, and its successor must not be named yet.
+        call.retry = Some(Retry::After(Wait::Background));
         return Ok(());
     }
     let reply = &mut call.reply();
@@ -106,7 +116,11 @@ fn sentinel(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
         "myid" => reply.bulk(table.myself().ok_or(LOADING)?.id.as_bytes()),
         "ckquorum" => reply.simple(&named().and_then(|_| check_quorum(server.cluster.voters()))?),
         "failover" => {
-            let begun = server.cluster.switch_over(named()?.directory.primary.node.id);
+            let primary = named()?.directory.primary.node.id;
+            let begun = match predecessor {
+                Intake::Over => server.cluster.switch_over(primary),
+                Intake::Open | Intake::Ending => Err(SwitchRefusal::InProgress),
+            };
             begun.map_err(|refusal| CommandError::new(refusal.to_string()))?;
             reply.ok();
         }
@@ -116,8 +130,9 @@ fn sentinel(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
 }
 
 /// After a pause of the process, only the deadline shows that the table may be old.
-fn doubts(call: &Call<'_, '_, '_>, table: &RoutingTable) -> bool {
-    is_in_doubt(table) || !call.runner.server.cluster.is_before_deadline(call.runner.now)
+fn doubts(call: &Call<'_, '_, '_>) -> bool {
+    let cluster = &call.runner.server.cluster;
+    is_in_doubt(&cluster.table()) || !cluster.is_before_deadline(call.runner.now)
 }
 
 fn check_quorum(Voters { all, reachable, quorum }: Voters) -> Result<String, CommandError> {
@@ -147,7 +162,8 @@ pub fn role(call: &mut Call<'_, '_, '_>) {
 /// The reply to INFO. It may go to a client without a login, so it says nothing about the data or the machine.
 pub fn info(call: &mut Call<'_, '_, '_>, args: Args<'_>) {
     let server = call.runner.server;
-    let (table, config) = (server.cluster.table(), server.node.config());
+    let config = server.node.config();
+    let table = server.cluster.listed(&config).table;
     let approach = approach_of(call.client());
     let general = format!(
         "redis_version:{}\r\nredis_mode:sentinel\r\nrun_id:{}\r\ntcp_port:{}\r\n",
@@ -157,7 +173,7 @@ pub fn info(call: &mut Call<'_, '_, '_>, args: Args<'_>) {
     );
     let mut lines = Vec::new();
     if let Some(Directory { primary, replicas, sentinels, .. }) = Directory::of(&table, &approach) {
-        let status = match (primary.node.is_failed, doubts(call, &table)) {
+        let status = match (primary.node.is_failed, doubts(call)) {
             (true, _) => "odown",
             (false, true) => "sdown",
             (false, false) => "ok",

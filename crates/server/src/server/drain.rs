@@ -8,6 +8,7 @@ mod spread;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use larder_cluster::routing::Intake;
 use parking_lot::Mutex;
 
 use self::course::{Course, Facts, Orders, Scope};
@@ -109,6 +110,11 @@ impl Drain {
         };
         self.is_on.store(closes || new.pauses_pops, Ordering::Relaxed);
         (std::mem::replace(orders, new), new)
+    }
+
+    /// Whether this node may run writes of Sentinel clients, after a review with these facts.
+    pub(super) fn intake(&self, facts: Facts) -> Intake {
+        self.state.lock().0.intake(facts, uptime_ms())
     }
 
     fn review_spread(&self, facts: Facts) -> Orders {

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use larder_base::Slot;
+use larder_cluster::directory::has_sentinels;
 use larder_cluster::routing::ClusterState;
 use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
@@ -239,7 +241,8 @@ pub fn review_drain(server: &Server) {
     if !server.cluster.is_on() {
         return;
     }
-    let (before, orders) = server.shutdown.drain.review(drain_facts(server));
+    let facts = drain_facts(server);
+    let (before, orders) = server.shutdown.drain.review(facts);
     let is_closed = |service: Service| match orders.closed_ports {
         Scope::Nothing | Scope::Earlier => false,
         Scope::Forwarding => service == Service::Forwarding,
@@ -249,6 +252,7 @@ pub fn review_drain(server: &Server) {
     if orders.closed_ports != Scope::Nothing {
         server.listeners.close_ports(is_closed);
     }
+    server.cluster.set_intake(server.shutdown.drain.intake(facts));
     if orders == before {
         return;
     }
@@ -265,7 +269,7 @@ pub fn review_drain(server: &Server) {
     }
     match (before.closed_ports, orders.closed_ports) {
         (Scope::Nothing | Scope::All, Scope::Forwarding) => notice(
-            "This node serves no slots, so it closes its forwarding port for a moment to send clients to a primary (forward-follow-primary).",
+            "This node closes its forwarding port for a moment, to send its clients to the primary (forward-follow-primary or sentinel-port).",
         ),
         (Scope::Forwarding, Scope::Nothing) => notice("The forwarding port is open again."),
         _ => {}
@@ -300,6 +304,8 @@ fn drain_facts(server: &Server) -> Facts {
         interval_ms: check_interval_ms(&server.node.config()),
         has_clients: server.shutdown.drain.has_port_clients(),
         shards: table.shards,
+        is_named: (table.owner(Slot::HOME).is_some() && has_sentinels(&table))
+            .then(|| table.is_own(Slot::HOME)),
         is_changing: server.cluster.is_resizing() || server.cluster.operators.any(),
         is_stopping: matches!(phase, Some(Phase::Clients)),
         is_unfit: matches!(phase, Some(Phase::Replicas))

@@ -3,12 +3,14 @@
 
 use larder_base::time::Millis;
 use larder_commands::rules::Special;
+use larder_forward::trunk::Step;
 use parking_lot::MutexGuard;
 
 use super::Worker;
 use crate::client::connection::Client;
 use crate::client::flow::Wait;
 use crate::client::forwarding::Parting;
+use crate::client::session::{PortRole, Via};
 use crate::node::client_slots::WorkerState;
 use crate::server::drain::course::Scope;
 use crate::server::drain::drain_ms_max;
@@ -35,6 +37,7 @@ impl Worker {
         let leaving = state.with_tokens().filter(|(_, Client { connection, .. })| {
             drain.covers(orders.closed_clients, connection)
                 || connection.forwarding.parting.is_some()
+                || connection.forwarding.is_dismissed
         });
         let tokens: Vec<u64> = leaving.map(|(token, _)| token).collect();
         let since = self.queues.draining_since.unwrap_or(self.now);
@@ -46,6 +49,28 @@ impl Worker {
             let Some(client) = state.client(token) else { continue };
             if !self.moves_instead(client, token, since) && self.part_from(client, token, since) {
                 self.close(state, token);
+            }
+        }
+    }
+
+    /// Begins to close the readers after each unplanned promotion, as a sign for Sentinel clients. Those of a proxy move instead.
+    pub(super) fn dismiss_readers(&mut self, state: &mut WorkerState) {
+        let promoted = self.server.cluster.unplanned_promotion();
+        if std::mem::replace(&mut self.queues.promoted, promoted) == promoted {
+            return;
+        }
+        let readers = state.with_tokens().filter(|(_, Client { session, .. })| {
+            session.port == PortRole::Reader
+                && session.via == Via::Forwarding
+                && session.since <= promoted
+        });
+        for token in readers.map(|(token, _)| token).collect::<Vec<_>>() {
+            let Some(client) = state.client(token) else { continue };
+            if client.session.is_proxied {
+                self.proxied.ask(token, Step::Ask, self.now);
+            } else {
+                client.connection.forwarding.is_dismissed = true;
+                self.queues.draining_since.get_or_insert(self.now);
             }
         }
     }

@@ -152,6 +152,7 @@ impl Worker {
         }
         self.follow_cluster();
         self.review_doubt(state);
+        self.dismiss_readers(state);
         self.review_relayed_caches(state);
         self.close_overdue(state);
         self.relieve_stalled(state);

@@ -96,6 +96,37 @@ fn subscribers_hear_of_a_planned_failover_and_of_nothing_that_is_published() {
 
 #[test]
 #[ignore = "needs several servers"]
+fn the_successor_is_named_when_the_former_primary_has_closed_its_clients_or_is_overdue() {
+    let nodes = start(larder().option("cluster-manual-failover-timeout", 60_000).cluster(1, 1));
+    let mut asking = informed(nodes[1].port + SENTINEL, 1);
+    let mut listener = Client::to(nodes[1].port + SENTINEL);
+    listener.ask("SUBSCRIBE +switch-master");
+    let (mut writer, mut reader) =
+        (Client::to(nodes[0].port + FORWARD), Client::to(nodes[1].port + READER));
+    writer.ask("INCR count");
+    reader.ask("PING");
+    let begun = Instant::now();
+    until("the failover begins", || asking.ask_any("SENTINEL FAILOVER mymaster") == "OK");
+    until("the successor is named", || asking.ask(ADDRESS).text() == address_of(&nodes[1]));
+    let is_overdue = begun.elapsed() > Duration::from_secs(3);
+    assert!(writer.try_ask("INCR count").is_err() || is_overdue, "the former primary still writes");
+    assert!(listener.read()[2].text().ends_with(&address_of(&nodes[1])));
+    assert!(reader.try_ask("PING").is_ok() || is_overdue, "a planned failover has closed a reader");
+
+    // A frozen primary closes nothing, and with the kit's node timeout it does not count as failed either.
+    until("the former primary opens its port again", || {
+        Client::try_to(nodes[0].port + FORWARD).is_ok()
+    });
+    let mut reader = Client::to(nodes[0].port + READER);
+    reader.ask("PING");
+    nodes[1].signal("-STOP").unwrap();
+    nodes[0].ask("CLUSTER FAILOVER TAKEOVER");
+    assert!(reader.is_closed());
+    assert_eq!(Client::to(nodes[0].port + SENTINEL).ask(ADDRESS).text(), address_of(&nodes[0]));
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn a_crash_is_followed_by_a_quick_failover_and_a_lone_survivor_names_no_primary() {
     crash_two_of_three_nodes(PATIENCE);
 }
@@ -113,6 +144,8 @@ fn crash_two_of_three_nodes(outage_max: Duration) {
     let mut listener = informed(nodes[1].port + SENTINEL, 2);
     listener.ask("SUBSCRIBE +switch-master");
     nodes[0].connect().pipeline(["SET count 1", "WAIT 2 0"]);
+    let mut readers = [1, 2].map(|at| Client::to(nodes[at].port + READER));
+    readers.iter_mut().for_each(|reader| _ = reader.ask("PING"));
     nodes[0].kill().unwrap();
     let killed = Instant::now();
     let event = listener.read()[2].text();
@@ -120,6 +153,8 @@ fn crash_two_of_three_nodes(outage_max: Duration) {
     assert_eq!(Client::to(nodes[new].port + FORWARD).ask("INCR count"), 2);
     let took = killed.elapsed();
     assert!(took < outage_max, "{took:?}");
+    assert!(readers[new - 1].is_closed());
+    assert_eq!(readers[2 - new].ask("PING"), "PONG");
 
     let replicas = Client::to(nodes[1].port + SENTINEL).ask("SENTINEL REPLICAS mymaster");
     let sibling = (nodes[3 - new].port + READER).to_string();

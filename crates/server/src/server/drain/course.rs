@@ -2,14 +2,23 @@
 //!
 //! The times after a demotion fit a load balancer that finds a primary with one check, and closes a node's connections by force
 //! after five failed checks. That happens between four and five check intervals after the demotion.
+//!
+//! A node that the Sentinel ports stop naming drains too, with or without a load balancer. They wait for that (`cluster::sentinel`).
 
 use larder_base::time::Millis;
+use larder_cluster::routing::Intake;
 
 /// Workers of job queues get this long to record and acknowledge the jobs that they have taken. Celery loses or repeats a job
 /// if one of those writes meets a closed connection.
 pub(super) const POP_PAUSE_MS: i64 = 500;
 /// The forwarding port stays closed for so many check intervals.
 const CLOSED_INTERVALS: i64 = 5;
+/// The Sentinel ports stop sending clients here so long before the port closes.
+const WARNING_MS: i64 = 100;
+/// A connection that was accepted just before the port closed is counted by then.
+const ACCEPTED_MS: i64 = 20;
+/// After its last client has left, the port stays closed for so long, while Sentinel clients learn of the successor.
+const NEWS_MS: i64 = 500;
 
 /// A set of ports, or of their clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,6 +64,8 @@ pub(crate) struct Facts {
     pub shards: usize,
     /// A tool is changing the cluster, or has left a change unfinished.
     pub is_changing: bool,
+    /// Whether this node owns slot 0, if the cluster has Sentinel ports and that slot has an owner. Those ports name the owner.
+    pub is_named: Option<bool>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -86,6 +97,19 @@ pub(crate) struct Course {
     since: Millis,
     /// Only a shutdown has begun these steps, so they end if it is called off.
     is_for_shutdown: bool,
+    sentinel_clients: SentinelClients,
+    /// When the forwarding port last had clients.
+    used: Millis,
+}
+
+/// Whether the Sentinel ports have sent clients here.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum SentinelClients {
+    #[default]
+    None,
+    Welcome,
+    /// Another node has become their primary.
+    Leaving,
 }
 
 /// The longest time from the beginning of a drain until clients are closed.
@@ -95,10 +119,21 @@ pub(crate) fn lead_ms(interval_ms: Option<i64>) -> i64 {
 
 impl Course {
     pub fn review(&mut self, facts: Facts, now: Millis) -> Orders {
-        let step = self.next_step(facts, now.since(self.since));
+        self.sentinel_clients = match (self.sentinel_clients, facts.is_named) {
+            (_, Some(true)) => SentinelClients::Welcome,
+            (SentinelClients::None, _) | (_, None) => SentinelClients::None,
+            (_, Some(false)) => SentinelClients::Leaving,
+        };
+        if facts.has_clients || self.step != Step::Closing {
+            self.used = now;
+        }
+        let step = self.next_step(facts, now);
         if step != self.step {
             if self.step == Step::Serving {
                 self.is_for_shutdown = step == Step::PausingPops;
+            }
+            if step == Step::Serving && self.sentinel_clients == SentinelClients::Leaving {
+                self.sentinel_clients = SentinelClients::None;
             }
             (self.step, self.since) = (step, now);
         }
@@ -114,6 +149,22 @@ impl Course {
         Orders { closed_ports, closed_clients, pauses_pops }
     }
 
+    /// What the other nodes must know after a review with these facts.
+    pub fn intake(&self, facts: Facts, now: Millis) -> Intake {
+        let elapsed = now.since(self.since);
+        let closed = if facts.has_clients { Intake::Ending } else { Intake::Over };
+        match self.step {
+            _ if self.sentinel_clients == SentinelClients::None => Intake::Over,
+            _ if facts.is_unfit => closed,
+            Step::PausingPops if self.is_for_shutdown || elapsed >= POP_PAUSE_MS - WARNING_MS => {
+                Intake::Ending
+            }
+            Step::Serving | Step::Bridging | Step::PausingPops => Intake::Open,
+            Step::Closing if elapsed < ACCEPTED_MS => Intake::Ending,
+            Step::Closing | Step::Returning => closed,
+        }
+    }
+
     /// Whether a step is under way that ends with time.
     pub fn is_running(&self) -> bool {
         self.step != Step::Serving
@@ -124,18 +175,24 @@ impl Course {
         self.step == Step::Returning
     }
 
-    fn next_step(&self, facts: Facts, elapsed: i64) -> Step {
+    fn next_step(&self, facts: Facts, now: Millis) -> Step {
+        let elapsed = now.since(self.since);
+        let is_left = self.sentinel_clients == SentinelClients::Leaving;
         let follows = facts.interval_ms.is_some() && facts.role != Some(Role::Owner);
         let is_in_doubt = facts.interval_ms.is_some() && facts.is_down;
         let has_cause = facts.is_stopping
+            || is_left && self.step != Step::Returning
             || follows && !self.is_for_shutdown
             || is_in_doubt && self.step == Step::Returning;
         let may_open = !facts.is_stopping
             && !facts.has_clients
-            && facts.interval_ms.is_none_or(|ms| elapsed >= ms * CLOSED_INTERVALS);
+            && (!is_left || self.step == Step::Returning || now.since(self.used) >= NEWS_MS)
+            // The load balancer does not mark a node down that has kept other slots.
+            && (is_left && !follows
+                || facts.interval_ms.is_none_or(|ms| elapsed >= ms * CLOSED_INTERVALS));
         match self.step {
             Step::Serving => match (self.role, facts.role) {
-                (Some(Role::Owner), _) if follows => Step::Bridging,
+                (Some(Role::Owner), _) if follows || is_left => Step::Bridging,
                 (None, Some(Role::Replica)) if follows => Step::Returning,
                 (None, Some(Role::Owner)) if is_in_doubt => Step::Returning,
                 _ if facts.is_stopping => Step::PausingPops,
@@ -167,6 +224,7 @@ mod tests {
         is_unfit: false,
         shards: 1,
         is_changing: false,
+        is_named: None,
     };
     const REPLICA: Facts = Facts { role: Some(Role::Replica), ..OWNER };
     const SPARE: Facts = Facts { role: Some(Role::Spare), ..OWNER };
@@ -216,6 +274,34 @@ mod tests {
             (30_000, REPLICA, CLOSING),
             (30_001, OWNER, OPEN),
         ]);
+    }
+
+    #[test]
+    fn a_node_that_the_sentinel_ports_stop_naming_drains_before_it_says_so() {
+        use Intake::{Ending, Open, Over};
+        let named = Facts { interval_ms: None, is_named: Some(true), ..OWNER };
+        // It has lost all slots, or only slot 0.
+        for role in [Role::Replica, Role::Owner] {
+            let left = Facts { role: Some(role), is_named: Some(false), ..named };
+            let drained = Facts { has_clients: false, ..left };
+            let mut course = Course::default();
+            for (at, facts, orders, intake) in [
+                (0, named, OPEN, Open),
+                (0, left, OPEN, Open),
+                (0, left, PAUSED, Open),
+                (400, left, PAUSED, Ending),
+                (500, drained, CLOSED, Ending),
+                (900, left, CLOSING, Ending),
+                (901, drained, CLOSED, Over),
+                (1399, drained, CLOSED, Over),
+                (1400, drained, OPEN, Over),
+                (9000, left, OPEN, Over),
+                (9001, named, OPEN, Open),
+            ] {
+                assert_eq!(course.review(facts, Millis(at)), orders, "at {at}");
+                assert_eq!(course.intake(facts, Millis(at)), intake, "at {at}");
+            }
+        }
     }
 
     #[test]
