@@ -3,7 +3,7 @@
 use larder_acl::{Call, ChannelUse, CommandId, Databases, Denial, KeyUse, User};
 use larder_base::number;
 use larder_base::time::Millis;
-use larder_commands::rules::{Forwarding, Special, Touches};
+use larder_commands::rules::{Forwarding, Route, Special, Touches};
 use larder_commands::{Access, Args, CommandError, Flags, sort};
 use larder_engine::Engine;
 use larder_engine::registry::Entry;
@@ -96,7 +96,11 @@ pub fn check_request(
             }
             let queued = client.session.multi.as_ref();
             let db = queued.and_then(|multi| multi.selected).unwrap_or(client.session.db);
-            judge_sent(&server.node.engine, client, user, request, db).map_err(|refusal| {
+            let judged = judge_sent(&server.node.engine, client, user, request, db);
+            if judged.is_err() && is_urgent_for_node(server, user, request) {
+                return Ok(());
+            }
+            judged.map_err(|refusal| {
                 let context = if queued.is_some() { MULTI } else { TOP_LEVEL };
                 note(server, client, user, &refusal, context, now);
                 refusal.fault(user)
@@ -159,6 +163,17 @@ pub fn check_script_call(
         }
         _ => Ok(()),
     }
+}
+
+/// Whether another node passes on a command such as SCRIPT KILL. Its link cannot act as the client's user, because a node with a slow
+/// script accepts only a login. The link's own user gains nothing by this, since it may act as any other.
+#[cold]
+fn is_urgent_for_node(server: &Server, user: &User, request: &Request<'_>) -> bool {
+    let row = request.entry.command.row(request.args);
+    row.flags.has(Flags::ALLOW_BUSY)
+        && matches!(row.rules.route, Route::All { .. } | Route::Primary)
+        && server.cluster.is_on()
+        && server.users.may_forward(user)
 }
 
 /// Like [`judge`], for a request that came over a connection. A link's EVAL may stand for its client's EVALSHA, so the rights to

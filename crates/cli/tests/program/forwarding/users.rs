@@ -131,6 +131,9 @@ fn the_documented_replication_user_can_do_all_that_nodes_need() {
     assert_eq!(cluster[0].ask("SET a moved"), "OK");
     cluster.move_slot(super::SLOT_OF_A, 0, 1);
     cluster.connect(0).expect("GET a; FCALL one 1 a", "moved; 1");
+    for kill in ["SCRIPT KILL", "FUNCTION KILL"] {
+        cluster.connect(0).expect_in_last(kill, "NOTBUSY");
+    }
     let mut ports: Vec<Memcached> = cluster.nodes.iter().map(Memcached::of).collect();
     until("discovery lists all nodes", || {
         ports[0].ask("config get cluster").matches("127.0.0.1|127.0.0.1|").count() == 3
