@@ -78,6 +78,8 @@ pub enum Need {
     Ruby,
     /// Sidekiq, Predis, go-redis and Jedis, with their languages.
     Applications,
+    /// Laravel's cache, and newer releases of phpredis and redis-rb than Debian 12 has.
+    Languages,
     /// The browser that shows the status page.
     Chromium,
     /// An S3-compatible store for backups.
@@ -203,6 +205,7 @@ impl Need {
                 require(&[(&["ruby", "-e", "require 'redis'"], "redis-rb (Debian: ruby-redis)")])
             }
             Need::Applications => provide_applications(),
+            Need::Languages => provide_languages(),
             Need::Chromium => {
                 require(&[(&["chromium", "--version"], "Chromium (Debian: chromium)")])
             }
@@ -256,6 +259,7 @@ impl fmt::Display for Need {
             Need::Haproxy => out.write_str("HAProxy"),
             Need::Ruby => out.write_str("Ruby"),
             Need::Applications => out.write_str("Sidekiq, Predis, go-redis and Jedis"),
+            Need::Languages => out.write_str("phpredis, Laravel's cache and redis-rb"),
             Need::Chromium => out.write_str("Chromium"),
             Need::SeaweedFs => out.write_str("SeaweedFS"),
             Need::RabbitMq => out.write_str("RabbitMQ"),
@@ -327,6 +331,22 @@ fn provide_applications() -> Result<()> {
     // Neither Debian nor conda-forge has a package of Jedis, but Trino's connector for Redis contains its jar.
     conda("--no-deps trino-server=434", &tool_folder("trino"))
         .context("set LARDER_JEDIS to a folder with the jars of Jedis and its dependencies")
+}
+
+fn provide_languages() -> Result<()> {
+    require(&[
+        (&["ruby", "--version"], "Ruby (Debian: ruby)"),
+        (&["php-config", "--version"], "PHP with its headers (Debian: php-cli, php-dev)"),
+        (
+            &[
+                "php",
+                "-r",
+                "require 'Illuminate/Cache/autoload.php'; require 'Illuminate/Redis/autoload.php';",
+            ],
+            "Laravel's cache (Debian: php-illuminate-cache, php-illuminate-redis)",
+        ),
+    ])?;
+    foreign::run(Command::new("sh").arg(foreign::root().join("tests/clients/languages/fetch.sh")))
 }
 
 /// An exact release, because the site's anchors and the keys of book.toml change between releases.

@@ -65,6 +65,8 @@ enum Task {
     JsonDifferential(check::json_differential::Args),
     /// The time and the error of `larder keys` on five million keys.
     KeyPrefixes(check::key_prefixes::Args),
+    /// PHP, Laravel and Ruby through failovers, and the commands of the clients of .NET, Java and Go.
+    Languages(check::languages::Args),
     /// The compose file in network namespaces; needs root.
     Manifests(check::manifests::Args),
     /// The blocks of the README and docs/ work as printed.
@@ -148,6 +150,7 @@ fn main() -> Result<()> {
         Task::Migrating(args) => check::migrating::run(&args),
         Task::Installed => check::installed::run(),
         Task::JsonDifferential(args) => check::json_differential::run(&args),
+        Task::Languages(args) => check::languages::run(&args),
         Task::KeyPrefixes(args) => check::key_prefixes::run(&args),
         Task::Helm(subject) => check::manifests::run_chart(&subject),
         Task::Kubelets(subject) => check::manifests::run_kubelets(&subject),

@@ -16,7 +16,17 @@ struct Blocking {
 
 /// Connects to a loopback port. `limit` is the longest silence that a read or a write accepts.
 pub fn connect(port: u16, tls: Option<&TlsConfig>, limit: Duration) -> io::Result<Client> {
-    let mut stream = Stream::connect("127.0.0.1", port, None, limit)?;
+    connect_to("127.0.0.1", port, tls, limit)
+}
+
+/// The same for another loopback address.
+pub fn connect_to(
+    host: &str,
+    port: u16,
+    tls: Option<&TlsConfig>,
+    limit: Duration,
+) -> io::Result<Client> {
+    let mut stream = Stream::connect(host, port, None, limit)?;
     stream.set_nodelay(true);
     if let Some(tls) = tls {
         stream = stream.connect_tls(tls, limit)?;

@@ -4,6 +4,7 @@ mod answers;
 mod blocking;
 mod commands;
 mod counts;
+mod deployed;
 mod faults;
 mod following;
 mod json;
@@ -31,6 +32,9 @@ use crate::harness::{PROGRAM, larder};
 /// The slot of the key `a`.
 const SLOT_OF_A: u16 = 15495;
 
+/// The slots of two equal shards.
+const HALVES: [&str; 2] = ["0 8191", "8192 16383"];
+
 /// Options with which a busy machine causes no failover.
 const PATIENT: &[&str] = &["--cluster-node-timeout", "60000"];
 
@@ -39,12 +43,17 @@ struct Cluster {
     nodes: Vec<Server>,
     first: u16,
     count: u16,
+    _profile: Option<deployed::Profile>,
 }
 
 impl Cluster {
     /// One primary for each range of slots, and then so many replicas of the last primary.
     fn start(ranges: &[&str], replicas: u16, options: &[&str]) -> Cluster {
-        let count = u16::try_from(ranges.len()).unwrap() + replicas;
+        let profile = deployed::Profile::wanted();
+        // A deployed cluster gets a third shard, as its last node, with a slot that no test uses.
+        let has_third = profile.is_some() && ranges == HALVES;
+        let ranges = if has_third { &["0 8190", HALVES[1]] } else { ranges };
+        let count = u16::try_from(ranges.len()).unwrap() + replicas + u16::from(has_third);
         let first = free_ports(2 * count);
         let common = larder()
             .port(first)
@@ -54,13 +63,16 @@ impl Cluster {
             .args(options);
         let setup = ranges.iter().copied().fold(common.cluster(0, 0), ClusterSetup::primary);
         let setup = (0..replicas).fold(setup, |setup, _| setup.replica_of(ranges.len() - 1));
-        let setup =
-            setup.each(|at, node| node.option("forward-port", usize::from(first + count) + at));
-        Cluster { nodes: setup.start().nodes, first, count }
+        let setup = if has_third { setup.primary("8191 8191") } else { setup };
+        let setup = setup.each(|at, node| {
+            let node = node.option("forward-port", usize::from(first + count) + at);
+            profile.iter().fold(node, |node, it| it.apply(node, usize::from(first) + at))
+        });
+        Cluster { nodes: setup.start().nodes, first, count, _profile: profile }
     }
 
     fn of_two(replicas: u16, options: &[&str]) -> Cluster {
-        Cluster::start(&["0 8191", "8192 16383"], replicas, options)
+        Cluster::start(&HALVES, replicas, options)
     }
 
     fn until_all(&self, line: &str, holds: impl Fn(&str) -> bool) {
@@ -137,7 +149,9 @@ struct Plain(Client);
 impl Plain {
     #[track_caller]
     fn to(port: u16) -> Plain {
-        Plain(Client::to(port))
+        let mut client = Client::to(port);
+        deployed::log_in(&mut client);
+        Plain(client)
     }
 
     /// Sends inline commands at once, and returns their number.

@@ -2,6 +2,7 @@
 //!
 //! The entry node is a replica, so every data command is forwarded. Both servers skip what `script` leaves out.
 
+mod deployed;
 mod script;
 
 use std::path::Path;
@@ -31,37 +32,58 @@ pub struct Args {
     /// Connects through `larder proxy`.
     #[arg(long)]
     proxy: bool,
+    /// Uses the files of `larder init` with their TLS and their proxy, and logs in as this user.
+    #[arg(long, value_name = "USER", conflicts_with_all = ["one_shard", "unsharded", "proxy"])]
+    deployed: Option<String>,
     /// The scripts to play, such as `string`; all by default.
     families: Vec<String>,
 }
 
-/// Plays the named families, or all.
-pub fn run(args: &Args) -> Result<()> {
-    let (subject, families) = (args.subject.tested(), &args.families);
+/// The servers that a script is played on.
+struct Site {
+    /// Its port is a forwarding port or a proxy.
+    entry: Server,
+    oracle: Server,
+    operator: Operator,
+    _nodes: Vec<Server>,
+}
+
+fn start(args: &Args) -> Result<Site> {
+    let subject = args.subject.tested();
     let (shards, replicas) = if args.one_shard { (1, 2) } else { (3, 1) };
-    let mut cluster = servers::forwarding_setup(&subject).cluster(shards, replicas).try_start()?;
+    let cluster = servers::forwarding_setup(&subject).cluster(shards, replicas).try_start()?;
+    let mut nodes = cluster.nodes;
     if args.unsharded {
-        servers::unshard_all(&subject, &cluster.nodes[0])?;
+        servers::unshard_all(&subject, &nodes[0])?;
     }
-    let takes_any_keys = args.one_shard || args.unsharded;
-    let mut entry = cluster.nodes.pop().context("a replica")?;
+    let mut entry = nodes.pop().context("a replica")?;
     let own_port = entry.try_connect()?;
-    let proxy =
-        args.proxy.then(|| servers::start_proxy(&subject, &entry.address(), &[])).transpose()?;
-    entry.port = match &proxy {
-        Some(proxy) => proxy.port,
-        None => servers::open_forwarding_port(&entry)?,
-    };
     let oracle = servers::start(&foreign::peer(Peer::Redis74)?, &[])?;
-    let others = cluster.nodes.iter().map(Server::try_connect).collect::<Result<_, _>>()?;
-    let ports = cluster
-        .nodes
+    let others = nodes.iter().map(Server::try_connect).collect::<Result<_, _>>()?;
+    let ports = nodes
         .iter()
         .take(2)
-        .filter(|_| takes_any_keys && !args.proxy)
+        .filter(|_| (args.one_shard || args.unsharded) && !args.proxy)
         .map(servers::open_forwarding_port)
         .collect::<Result<_>>()?;
-    let mut operator = Operator { entry: own_port, others, ports, oracle: oracle.try_connect()? };
+    if args.proxy {
+        let proxy = servers::start_proxy(&subject, &entry.address(), &[])?;
+        nodes.push(std::mem::replace(&mut entry, proxy));
+    } else {
+        entry.port = servers::open_forwarding_port(&entry)?;
+    }
+    let operator = Operator { entry: own_port, others, ports, oracle: oracle.try_connect()? };
+    Ok(Site { entry, oracle, operator, _nodes: nodes })
+}
+
+/// Plays the named families, or all.
+pub fn run(args: &Args) -> Result<()> {
+    let (home, families) = (Folder::new("forwarding-profile"), &args.families);
+    let Site { entry, oracle, mut operator, _nodes } = match &args.deployed {
+        Some(user) => deployed::start(&args.subject.tested(), user, &home)?,
+        None => start(args)?,
+    };
+    let takes_any_keys = args.one_shard || args.unsharded;
     let (folder, mut tally) = (Folder::new("forwarding"), Tally::default());
     let of_modules = conformance::play_modules(&entry, families, &mut tally)?;
     let mut scripts = conformance::scripts(families)?;
@@ -71,7 +93,7 @@ pub fn run(args: &Args) -> Result<()> {
         let (text, left_out) = script::reduced(
             &family,
             &std::fs::read_to_string(path)?,
-            takes_any_keys,
+            (takes_any_keys, args.deployed.is_some()),
             &mut operator.oracle,
         )?;
         let (reduced, before) =
@@ -90,7 +112,7 @@ pub fn run(args: &Args) -> Result<()> {
     }
     println!("{} passed, {} failed", tally.passed, tally.failed);
     ensure!(tally.failed == 0, "the forwarding port and a lone redis-server differ");
-    Ok(())
+    args.deployed.as_ref().map_or(Ok(()), |_| deployed::check_no_denials(&mut operator))
 }
 
 /// Sends a script's administrative commands to the nodes' own ports, since the forwarding port refuses them.
@@ -105,7 +127,7 @@ struct Operator {
 impl Observer for Operator {
     fn connect(&mut self, ours: &Server) -> Result<Client> {
         self.ports.reverse();
-        Ok(Client::try_to(*self.ports.first().unwrap_or(&ours.port))?)
+        Ok(self.ports.first().map_or_else(|| ours.try_connect(), |port| Client::try_to(*port))?)
     }
 
     fn amend(&mut self, command: &str, reply: Reply) -> Result<Reply> {
@@ -119,7 +141,9 @@ impl Observer for Operator {
         if ["CONFIG SET", "DEBUG SET-ACTIVE-EXPIRE"].iter().any(|start| command.starts_with(start))
         {
             let words = conformance::split(command).context("quotes")?;
-            self.others.iter_mut().try_for_each(|node| node.try_ask_any(&words).map(drop))?;
+            // The script's user may lack the right on the oracle too.
+            let mut servers = self.others.iter_mut().chain([&mut self.oracle]);
+            servers.try_for_each(|server| server.try_ask_any(&words).map(drop))?;
         }
         Ok(())
     }

@@ -22,6 +22,7 @@ pub mod import_services;
 pub mod installed;
 pub mod json_differential;
 pub mod key_prefixes;
+pub mod languages;
 pub mod lives;
 pub mod manifests;
 pub mod manual;

@@ -21,20 +21,30 @@ pub struct Tool {
     pub home: PathBuf,
     /// The start of the nodes' loopback addresses. Their ports are fixed, so each run has its own.
     pub network: String,
+    /// Further options of the nodes.
+    pub options: &'static [&'static str],
 }
 
 impl Tool {
     pub fn new(program: &str, home: &Folder) -> Result<Tool> {
         let [high, low] = free_port().to_be_bytes();
         let (program, network) = (foreign::absolute(program)?, format!("127.{high}.{low}."));
-        Ok(Tool { program, home: home.0.clone(), network })
+        Ok(Tool { program, home: home.0.clone(), network, options: &[] })
     }
 
     /// Writes the profile, starts its nodes, and forms the cluster.
     pub fn deploy(&self, count: usize) -> Result<Vec<Server>> {
+        self.deploy_shards(count, 1)
+    }
+
+    /// The same with the nodes divided among several shards.
+    pub fn deploy_shards(&self, count: usize, shards: usize) -> Result<Vec<Server>> {
         let machines: Vec<_> =
             (0..count).map(|node| format!("{}=zone-{node}", self.host(node))).collect();
-        self.run(&format!("init prod --bind-own-address {}", machines.join(" ")))?;
+        self.run(&format!(
+            "init prod --bind-own-address --shards {shards} {}",
+            machines.join(" ")
+        ))?;
         let start = |node| self.copy_files(node).and_then(|()| self.start_node(node));
         let nodes = (0..count).map(start).collect::<Result<_>>()?;
         self.run("cluster apply --yes")?;
@@ -83,6 +93,7 @@ impl Tool {
         let (mut command, folder) = (Command::new(&self.program), self.home.join(self.host(node)));
         command
             .args(["server", "larder.conf"])
+            .args(self.options)
             .stdout(File::create(folder.join("log"))?)
             .current_dir(folder);
         let server = Server::launch(command, free_port())?;

@@ -59,7 +59,7 @@ fn scripts_by_digest(cluster: &Cluster) {
 
 /// Keyspace channels, patterns that match them, and shard channels are relayed over links, which must not count.
 fn subscribers(cluster: &Cluster) {
-    let mut listeners: Vec<Plain> = (0..cluster.count).map(|at| cluster.connect(at)).collect();
+    let mut listeners: Vec<Plain> = (0..3).map(|at| cluster.connect(at)).collect();
     for (at, listener) in listeners.iter_mut().enumerate() {
         listener.ask("SUBSCRIBE news; SUBSCRIBE __keyspace@0__:a; SSUBSCRIBE a; PSUBSCRIBE *");
         listener.ask(format!("SUBSCRIBE own{at}; PSUBSCRIBE own{at}*"));

@@ -76,13 +76,15 @@ impl<'s> Episode<'s> {
 pub fn reduced(
     family: &str,
     script: &str,
-    is_one_shard: bool,
+    (is_one_shard, is_deployed): (bool, bool),
     oracle: &mut Client,
 ) -> Result<(String, usize)> {
     let (mut text, mut left_out) = (String::new(), 0);
     let (mut episode, mut connection) = (Episode::default(), "main");
     let mut lines = script.lines().map(str::trim).peekable();
     let mut is_section_left_out = false;
+    let headings =
+        [("[lines]", true), ("[lines across nodes]", is_one_shard), ("[deployed]", is_deployed)];
     while let Some(line) = lines.next() {
         episode.lines.push(line);
         let (directive, rest) = match line.strip_prefix('@') {
@@ -91,13 +93,11 @@ pub fn reduced(
             None => ("call", line),
         };
         let is_named = |text: &str| {
-            listed("[lines]").chain(listed("[lines across nodes]").filter(|_| is_one_shard)).any(
-                |one| {
-                    one.split_once(": ").is_some_and(|(of, start)| {
-                        (of == family || of == "*") && text.starts_with(start)
-                    })
-                },
-            )
+            headings.iter().filter(|it| it.1).flat_map(|it| listed(it.0)).any(|one| {
+                one.split_once(": ").is_some_and(|(of, start)| {
+                    (of == family || of == "*") && text.starts_with(start)
+                })
+            })
         };
         match directive {
             "comment" if !line.is_empty() => is_section_left_out = is_named(line),

@@ -1,0 +1,57 @@
+//! With `LARDER_DEPLOYED=USER`, the clusters of these tests get the users, TLS and options of `larder init`, and their clients log in
+//! as that user. `cargo xtask long` runs them so, because a command that a node sends on its own may lack a right.
+
+use std::fs;
+
+use larder_testing::{Client, Folder, Setup, free_port};
+
+use crate::harness::run;
+
+const PASSWORD: &str = "the-password-of-the-tests";
+/// The options of `init` that name a machine, its ports or its files.
+const OF_THE_MACHINE: [&str; 4] =
+    ["bind", "dir", "cluster-seeds", "cluster-announce-human-nodename"];
+
+fn user() -> Option<String> {
+    std::env::var("LARDER_DEPLOYED").ok()
+}
+
+/// The files of `larder init` for a machine on loopback.
+pub struct Profile(Folder);
+
+impl Profile {
+    /// `None` unless the variable is set.
+    pub fn wanted() -> Option<Profile> {
+        let (user, folder) = (user()?, Folder::new("forward-deployed"));
+        let path = folder.path("p").display().to_string();
+        let init = || assert!(run(&["init", &path, "127.0.0.1=a"]).status.success());
+        init();
+        for user in [user.as_str(), "larder"] {
+            fs::write(folder.path("p/passwords").join(user), PASSWORD).unwrap();
+        }
+        init();
+        Some(Profile(folder))
+    }
+
+    /// Nodes reach each other only by TLS. The test's own options and its ports without TLS are added.
+    pub fn apply(&self, node: Setup, port: usize) -> Setup {
+        let files = self.0.path("p/nodes/127.0.0.1");
+        let text = fs::read_to_string(files.join("larder.conf")).unwrap();
+        let stays = |line: &&str| {
+            let name = line.split(' ').next().unwrap();
+            !name.ends_with("port") && !OF_THE_MACHINE.contains(&name)
+        };
+        let lines: Vec<&str> = text.lines().filter(stays).collect();
+        node.config(&lines.join("\n").replace("${CONFIG_DIR}", &files.display().to_string()))
+            .option("tls-port", free_port())
+            .option("cluster-port", port + 10_000)
+            .login("larder", PASSWORD)
+    }
+}
+
+/// Logs a new client in, if the variable is set. A server that a test has started by itself refuses that, and needs no login.
+pub fn log_in(client: &mut Client) {
+    if let Some(user) = user() {
+        let _ = client.try_ask_any(["AUTH", &user, PASSWORD]);
+    }
+}
