@@ -10,7 +10,7 @@ import time
 
 from cluster import Cluster, Wire, eventually
 
-THREADS = 8
+THREADS = 32
 INCREMENTS_A_SECOND = 900
 
 

@@ -358,7 +358,7 @@ pub const LONG: Tier = Tier {
                      --skip users:: --skip outages:: --skip a_node_that_leaves_answers --skip wait_vouches \
                      --skip counters_stay_exact_and_in_order_through_slot_moves --skip pops_across_slots_lose \
                      --skip a_move_takes_along --skip backups_and_imports --skip every_node_answers \
-                     --skip no_key_is_missed --skip a_redis_member --skip nodes_that_join"),
+                     --skip no_key_is_missed --skip a_redis_member --skip nodes_that_join --skip several_shards_give_whole"),
             ],
         ).covering(&[paths::PROGRAM_CODE_TESTS, paths::CONFORMANCE, &["tests/forwarding-exceptions.txt", "packaging/recommended/"]]),
         step(
