@@ -6,9 +6,16 @@ import unittest
 from functools import cache
 
 import redis
-from larder_cache import Cache, CacheError
+from larder_cache import Cache, CacheError, WriteBehind
 from larder_cache.django import LarderCache
-from stage import LIBRARIES, Server, Worker, each, until, worker
+from stage import LIBRARIES, ROOT, Server, Worker, each, until, worker
+
+RENDER = """
+const { Renders, handlerSettings } = require("./src/next/renders.js");
+const client = new (require("ioredis"))(Number(process.argv[1]));
+const renders = new Renders(client, handlerSettings("next", { requestTimeout: 60 }));
+client.ping().then(() => renders.write({ name: "next:page", began: 0 }, "text", { tags: [] })).finally(() => client.quit());
+"""
 
 
 @cache
@@ -31,9 +38,41 @@ class Regions(unittest.TestCase):
         one.open(port=us.port)
         other = worker("threads", 1).open(one.name, eu.port)
         for key, line in [("a", "invalidate a"), ("b", "match b*"), ("c", "tag t")]:
-            one.tell(f"set {key} 1 t")
+            one.loads(key, 1, "t")
             other.tell(line)
             until(lambda key=key: one.ask(f"read {key}") == "missing")
+
+    @each(LIBRARIES)
+    def test_a_write_reaches_the_other_region_and_a_load_does_not(self, one: Worker) -> None:
+        eu, us = regions()
+        one.open(port=us.port)
+        other = worker("threads", 1).open(one.name, eu.port)
+        # Keys of one slot keep their order on the link.
+        for key in ["{k}loaded", "{k}written"]:
+            other.loads(key, 1)
+        one.loads("{k}loaded", 2)
+        one.tell("set {k}written 2")
+        until(lambda: other.ask("read {k}written") == "missing")
+        assert (other.ask("read {k}loaded"), one.ask("read {k}written")) == ("1", "2")
+
+    def test_write_behind_invalidates_the_other_region_once_the_row_is_saved(self) -> None:
+        rows, (eu, us) = {"k": 1}, (Cache(it.client, "behind") for it in regions())
+        queue = WriteBehind(eu, lambda changes: rows.update({it.key: it.value for it in changes}), ttl=600)
+        assert us.get_or_load("k", rows.get, ttl=600) == 1
+        queue.write("k", 2)
+        until(lambda: us.get("k") is None)
+        assert us.get_or_load("k", rows.get, ttl=600) == 1
+        queue.flush()
+        until(lambda: us.get_or_load("k", rows.get, ttl=600) == 2)
+
+    def test_a_page_of_next_js_and_a_value_of_django_stay_in_their_region(self) -> None:
+        eu, us = regions()
+        us.client.mset({"next:page": 1, "shop:1:own": 1, "signal": 1})
+        subprocess.run(["node", "--eval", RENDER, str(eu.port)], cwd=ROOT / "clients/node", check=True)
+        backend(eu).set("own", 2)
+        eu.client.delete("signal")
+        until(lambda: not us.client.exists("signal"))
+        assert [it.client.exists("next:page", "shop:1:own") for it in (eu, us)] == [2, 2]
 
     @each(LIBRARIES)
     def test_a_shared_key_is_an_error_and_no_outage(self, one: Worker) -> None:

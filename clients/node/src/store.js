@@ -514,6 +514,20 @@ class Store {
     }
   }
 
+  /**
+   * Stores a value that was loaded without a lease. Its source has not changed, so other regions keep their copies.
+   * @param {string} name @param {Buffer | null} data @param {{ttl: number, stale: number}} times @param {string[]} tags
+   */
+  async putLoaded(name, data, times, tags) {
+    try {
+      await this.put(name, data, times, tags, ["LOCAL"]);
+    } catch (error) {
+      // A server of 0.7 lacks the option, and keeps every such store in its region.
+      if (!(error instanceof TagsUnsupported || /syntax error/.test(`${error}`))) throw error;
+      await this.put(name, data, times, tags);
+    }
+  }
+
   /** @param {string} name @param {Buffer | null} data @param {{ttl: number, stale: number}} times @param {string[]} tags @param {Word[]} token */
   #set(name, data, { ttl, stale }, tags, token) {
     const options = [...token, "TTL", `${millis(ttl)}`, "STALE", `${millis(stale)}`, "JITTER", `${Math.round(this.#settings.jitter * 100)}`];

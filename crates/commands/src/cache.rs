@@ -103,7 +103,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ENTRY,
         since: "0.1.0",
         summary: "Caches a value, unless the lease under which it was loaded has ended.",
-        usage: "key value TTL milliseconds [TOKEN token] [VERSION number] [STALE milliseconds] [JITTER percent] [ABSENT] [TAGS count tag [tag ...]]",
+        usage: "key value TTL milliseconds [TOKEN token] [VERSION number] [STALE milliseconds] [JITTER percent] [ABSENT] [LOCAL] [TAGS count tag [tag ...]]",
         ..Command::data(
             Group::String,
             set,
@@ -434,9 +434,10 @@ fn wait(ctx: &mut Context<'_>, args: Args<'_>, options: &GetOptions, head: &Head
     })
 }
 
-/// Whether a CACHE.SET follows a write to the database, and not a load.
+/// Whether a CACHE.SET follows a write to the database, and not a load. Without a token it does, unless it says LOCAL.
 pub fn ends_write_through(args: Args<'_>) -> bool {
-    SetOptions::parse(args).is_ok_and(|options| options.token.is_some_and(Token::is_reservation))
+    SetOptions::parse(args)
+        .is_ok_and(|it| !it.is_local && it.token.is_none_or(Token::is_reservation))
 }
 
 fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {

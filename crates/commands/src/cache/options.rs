@@ -145,6 +145,8 @@ pub(super) struct SetOptions<'b> {
     pub(super) stale_ms: u64,
     pub(super) jitter_percent: u64,
     pub(super) absent: bool,
+    /// The source has not changed, so other regions keep their copies.
+    pub(super) is_local: bool,
     pub(super) tags: &'b [&'b [u8]],
 }
 
@@ -153,8 +155,9 @@ impl<'b> SetOptions<'b> {
         let mut options = SetOptions::default();
         let mut at = 3;
         while at < args.len() {
-            if args.is(at, "ABSENT") {
-                options.absent = true;
+            if args.is(at, "ABSENT") || args.is(at, "LOCAL") {
+                options.absent |= args.is(at, "ABSENT");
+                options.is_local |= args.is(at, "LOCAL");
                 at += 1;
                 continue;
             }

@@ -50,16 +50,24 @@ fn only_deletions_of_the_agreed_keys_travel() {
 #[ignore = "needs several servers"]
 fn a_write_through_travels_and_a_load_does_not() {
     let (a, b) = pair(PREFIX);
-    b.ask("CACHE.SET c:loaded old TTL 600000");
-    b.ask("CACHE.SET c:written old TTL 600000");
+    for key in ["c:loaded", "c:written", "c:set", "c:local", "c:plain"] {
+        b.ask(format!("CACHE.SET {key} old TTL 600000 LOCAL"));
+    }
+    a.connect().pipeline([
+        "CACHE.SET c:set new TTL 600000",
+        "CACHE.SET c:local new TTL 600000 LOCAL",
+        "SET c:plain new",
+    ]);
     let load = a.server.ask("CACHE.GET c:loaded")[2].text();
     let write = a.server.ask("CACHE.RESERVE c:written 600000").text();
     assert_eq!(a.ask(format!("CACHE.SET c:loaded new TTL 600000 TOKEN {load}")), "1");
     assert_eq!(a.ask(format!("CACHE.SET c:written new TTL 600000 TOKEN {write}")), "1");
-    b.until("EXISTS c:written", "0");
+    b.until("EXISTS c:written c:set", "0");
     settle(&[&a, &b]);
     assert_eq!(a.ask("CACHE.PEEK c:written"), "hit new nil");
     assert_eq!(b.ask("CACHE.PEEK c:loaded"), "hit old nil");
+    assert_eq!(a.ask("CACHE.PEEK c:set"), "hit new nil");
+    assert_eq!(b.ask("EXISTS c:local c:plain"), 2);
 }
 
 #[test]

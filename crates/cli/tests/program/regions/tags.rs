@@ -10,7 +10,7 @@ use crate::harness::run;
 const PREFIXES: &str = "--invalidate c: --shared s:";
 
 fn store(site: &Site, key: &str) {
-    site.ask(format!("CACHE.SET {key} v TTL 600000 TAGS 1 menu"));
+    site.ask(format!("CACHE.SET {key} v TTL 600000 LOCAL TAGS 1 menu"));
 }
 
 #[test]
