@@ -103,7 +103,7 @@ class Joins(unittest.TestCase):
         with self.visitors([eu, us, asia]):
             us.get("change/changed-later")
             assert asia.get("page/changed-later") == "0"
-            self.join([eu, us, asia], "--merge-shared")
+            self.join([eu, us, asia], "--merge-shared", "--drop-everywhere")
 
     def test_locks_and_messages_stay_in_their_region(self) -> None:
         eu, us = (Region(name, self.rows) for name in ["eu", "us"])

@@ -9,8 +9,11 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use larder_admin::operation::{Failure, Outcome};
-use larder_admin::regions::{Joining, NamedRegion, Operation, Preparation, SharedKeys, Status};
+use larder_admin::regions::{
+    CachesElsewhere, Databases, Joining, NamedRegion, Operation, Preparation, SharedKeys, Status,
+};
 use larder_admin::{Access, Address, Pool};
+use larder_base::DatabaseSet;
 use larder_regions::Mode;
 
 use self::profiles::Profiles;
@@ -42,9 +45,11 @@ enum Action {
         #[command(flatten)]
         prefixes: Prefixes,
         #[command(flatten)]
+        keys: JoiningKeys,
+        #[command(flatten)]
         conduct: Conduct,
     },
-    /// Show links, lag and tombstones; exit with 0 if all links are up, 1 if some sync, 2 if some are down
+    /// Show links, lag and tombstones; exit with 0 if all links are up, 1 if some sync or keys do not travel, 2 if some are down
     Status {
         /// Any server of any region, as HOST:PORT or a redis:// URL
         address: Address,
@@ -74,7 +79,7 @@ enum Action {
         #[command(flatten)]
         conduct: Conduct,
     },
-    /// Add, change or remove local and invalidate prefixes while the group runs; without any, complete an interrupted change
+    /// Change local and invalidate prefixes or their databases while the group runs; without any, complete an interrupted change
     ChangePrefixes {
         /// Any server of any region, as HOST:PORT or a redis:// URL
         address: Address,
@@ -83,6 +88,11 @@ enum Action {
         /// A prefix to take away; its keys then follow a shorter prefix, or stay local
         #[arg(long, value_name = "PREFIX")]
         remove: Vec<String>,
+        #[command(flatten)]
+        databases: DatabaseLists,
+        /// Let the plan drop invalidate keys that have no TTL
+        #[arg(long)]
+        accept_loss: bool,
         #[command(flatten)]
         conduct: Conduct,
     },
@@ -113,8 +123,32 @@ pub struct Prefixes {
 }
 
 // No doc comment: clap would show it as the description of the command that includes the group.
+#[derive(Args, Clone, Debug)]
+pub struct DatabaseLists {
+    /// All databases in which the invalidate prefixes hold [default: the group's, or 0]
+    #[arg(long, value_name = "N,...", value_parser = database_list)]
+    invalidate_databases: Option<DatabaseSet>,
+    /// All databases whose keys may match a prefix without travelling, such as those of job queues
+    #[arg(long, value_name = "N,...", value_parser = database_list)]
+    local_databases: Option<DatabaseSet>,
+}
+
+fn database_list(text: &str) -> Result<DatabaseSet, &'static str> {
+    DatabaseSet::parse(text).ok_or("write numbers of databases, separated by commas")
+}
+
+impl DatabaseLists {
+    /// The lists that were given.
+    pub fn choice(&self) -> Databases {
+        Databases { invalidate: self.invalidate_databases, local: self.local_databases }
+    }
+}
+
+// No doc comment: clap would show it as the description of the command that includes the group.
 #[derive(Args)]
 struct JoiningKeys {
+    #[command(flatten)]
+    databases: DatabaseLists,
     /// Add the shared keys of a joining region to the group; where both have a value, the group's stays
     #[arg(long)]
     merge_shared: bool,
@@ -124,13 +158,21 @@ struct JoiningKeys {
     /// Drop the invalidate keys of all regions, because the deletions in the joining region have not reached them
     #[arg(long)]
     drop_everywhere: bool,
+    /// Keep the invalidate keys of the other regions, because the applications of the joining region have changed nothing
+    #[arg(long, conflicts_with = "drop_everywhere")]
+    keep_elsewhere: bool,
+    /// Let the plan drop invalidate keys that have no TTL
+    #[arg(long)]
+    accept_loss: bool,
 }
 
 impl JoiningKeys {
     fn choices(&self) -> Joining {
         let merged = self.merge_shared.then_some(SharedKeys::Merge);
         let shared = merged.or(self.drop_shared.then_some(SharedKeys::Drop));
-        Joining { shared, drops_everywhere: self.drop_everywhere }
+        let dropped = self.drop_everywhere.then_some(CachesElsewhere::Drop);
+        let elsewhere = dropped.or(self.keep_elsewhere.then_some(CachesElsewhere::Keep));
+        Joining { shared, elsewhere, databases: self.databases.choice() }
     }
 }
 
@@ -156,15 +198,17 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             Err("Name the keys that travel, with --shared PREFIX or --invalidate PREFIX."
                 .to_owned())
         }
-        Action::Create { regions, prefixes, conduct } => create(login, regions, prefixes, conduct),
+        Action::Create { regions, prefixes, keys, conduct } => {
+            create(login, regions, prefixes, keys, conduct)
+        }
         Action::AddRegion { address, region, keys, conduct } => {
-            add_region(login, address, region, keys.choices(), conduct)
+            add_region(login, address, region, keys, conduct)
         }
         Action::Refresh { new_password, keys, conduct } => {
-            refresh(login, *new_password, keys.choices(), conduct)
+            refresh(login, *new_password, keys, conduct)
         }
-        Action::ChangePrefixes { address, prefixes, remove, conduct } => {
-            change_prefixes(login, address, prefixes, remove, conduct)
+        Action::ChangePrefixes { address, prefixes, remove, databases, accept_loss, conduct } => {
+            change_prefixes(login, address, (prefixes, remove), databases, *accept_loss, conduct)
         }
         Action::RemoveRegion { address, names, conduct } => {
             remove_regions(login, address, names, conduct)
@@ -176,6 +220,7 @@ fn create(
     login: &Login,
     given: &[NamedRegion],
     prefixes: &Prefixes,
+    keys: &JoiningKeys,
     conduct: &Conduct,
 ) -> Result<(), String> {
     let mut profiles = Profiles::open(login)?;
@@ -189,7 +234,8 @@ fn create(
     let steps =
         profiles.as_ref().map(|it| it.preparations(conduct.operator().0, false)).transpose()?;
     change(pool(login, profiles.as_ref())?, conduct, steps, |it| {
-        it.create(&regions, prefixes.list())
+        it.accepts_loss = keys.accept_loss;
+        it.create(&regions, prefixes.list(), keys.choices())
     })
 }
 
@@ -197,7 +243,7 @@ fn add_region(
     login: &Login,
     seed: &Address,
     given: &NamedRegion,
-    joining: Joining,
+    keys: &JoiningKeys,
     conduct: &Conduct,
 ) -> Result<(), String> {
     let mut profiles = Profiles::open(login)?;
@@ -207,24 +253,32 @@ fn add_region(
         profiles.as_ref().map(|it| it.preparations(conduct.operator().0, false)).transpose()?;
     let region = named.as_ref().unwrap_or(given);
     change(pool(login, profiles.as_ref())?, conduct, steps, |it| {
-        it.add_region(seed, region, joining)
+        it.accepts_loss = keys.accept_loss;
+        it.add_region(seed, region, keys.choices())
     })
 }
 
-fn refresh(login: &Login, renews: bool, joining: Joining, conduct: &Conduct) -> Result<(), String> {
+fn refresh(
+    login: &Login,
+    renews: bool,
+    keys: &JoiningKeys,
+    conduct: &Conduct,
+) -> Result<(), String> {
     let profiles = Profiles::open(login)?
         .ok_or("This command is for linked profiles. Name them with --profile, and give no other login option.")?;
     let steps = profiles.preparations(conduct.operator().0, renews)?;
     change(pool(login, Some(&profiles))?, conduct, Some(steps), |it| {
-        it.refresh(&profiles.named(), joining)
+        it.accepts_loss = keys.accept_loss;
+        it.refresh(&profiles.named(), keys.choices())
     })
 }
 
 fn change_prefixes(
     login: &Login,
     seed: &Address,
-    prefixes: &Prefixes,
-    removed: &[String],
+    (prefixes, removed): (&Prefixes, &[String]),
+    databases: &DatabaseLists,
+    accepts_loss: bool,
     conduct: &Conduct,
 ) -> Result<(), String> {
     let profiles = Profiles::open(login)?;
@@ -233,7 +287,8 @@ fn change_prefixes(
     }
     let removed: Vec<_> = removed.iter().map(|prefix| prefix.clone().into_bytes()).collect();
     change(pool(login, profiles.as_ref())?, conduct, None, |it| {
-        it.change_prefixes(seed, prefixes.list(), &removed)
+        it.accepts_loss = accepts_loss;
+        it.change_prefixes(seed, prefixes.list(), &removed, databases.choice())
     })
 }
 
@@ -278,8 +333,14 @@ fn change(
 ) -> Result<(), String> {
     let ((options, mut operator), preparations) =
         (conduct.operator(), preparations.unwrap_or_default());
-    let mut operation =
-        Operation { pool, options, operator: &mut *operator, has_begun: false, preparations };
+    let mut operation = Operation {
+        pool,
+        options,
+        operator: &mut *operator,
+        has_begun: false,
+        accepts_loss: false,
+        preparations,
+    };
     let ending = match command(&mut operation) {
         Ok(Outcome::Done) => "Done.",
         Ok(Outcome::NothingToDo) => "Nothing to do.",
@@ -309,7 +370,7 @@ fn show_status(login: &Login, address: &Address, json: bool) -> ExitCode {
     };
     say(&if json { format!("{:#}", serde_json::json!(status)) } else { table(&status) });
     ExitCode::from(match status.state() {
-        "up" if !status.is_changing => 0,
+        "up" if !status.is_changing && status.problems().is_empty() => 0,
         "up" | "syncing" => SYNCING,
         _ => DOWN,
     })
@@ -343,6 +404,13 @@ fn table(status: &Status) -> String {
         [("Shared", &status.shared), ("Invalidate", &status.invalidate), ("Local", &status.local)]
     {
         lines.extend((!patterns.is_empty()).then(|| format!("{mode}: {}", patterns.join(" "))));
+    }
+    let list = |numbers: &[u8]| DatabaseSet::from_iter(numbers.iter().copied());
+    if !status.invalidate.is_empty() {
+        lines.push(format!("Invalidate databases: {}", list(&status.invalidate_databases)));
+    }
+    if !status.local_databases.is_empty() {
+        lines.push(format!("Local databases: {}", list(&status.local_databases)));
     }
     lines.extend(status.is_changing.then(|| {
         "A change of the prefixes is unfinished; `larder geo change-prefixes` completes it."

@@ -17,7 +17,7 @@ use larder_commands::rules::Special;
 use larder_commands::sharing::{Invalidates, Rule};
 use larder_commands::{Access, CommandError, Context, Handler, Outcome, cache, dump, regions};
 use larder_regions::{Kind, Malformed, Mode, Placeholder, State};
-use larder_store::{DbIndex, ExpiryMode, Impact, RecordRef, View};
+use larder_store::{ExpiryMode, Impact, RecordRef, View};
 use smallvec::SmallVec;
 
 use self::deltas::SharedWrite;
@@ -81,7 +81,7 @@ pub fn run(
         fixed => fixed,
     };
     for key in request.keys.iter().filter(|key| key.access.has(Access::WRITE)) {
-        let mode = settings.mode_of(key.name).filter(|_| context.keys.db() == DbIndex(0));
+        let mode = settings.mode_at(context.keys.db().0, key.name);
         has_others |= mode != Some(Mode::Shared);
         match (mode, invalidates) {
             (Some(Mode::Shared), _) => shared.push(key.name),
@@ -275,7 +275,7 @@ fn invalidate(
     request: &Request<'_>,
     key: &[u8],
 ) -> Result<(), CommandError> {
-    let now = context.keys.now();
+    let (db, now) = (context.keys.db(), context.keys.now());
     let placeholder = match request.entry.command.rules.has(Special::Placeholder) {
         true => regions::placeholder(request.args, now)?,
         false => None,
@@ -286,7 +286,7 @@ fn invalidate(
     let mut state = KeyState::lock(&mut context.keys, key, Mode::Invalidate);
     let known = state.read().map_err(damaged)?;
     let delta = State::invalidation(engine.regions.stamp(now, &known.head), placeholder);
-    Effect::Own(&delta).requests(key, |words| context.effects.replicate_as(words));
+    Effect::OwnIn(db, &delta).requests(key, |words| context.effects.replicate_as(words));
     state.record_own(known, delta);
     Ok(())
 }

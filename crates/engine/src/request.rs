@@ -103,7 +103,7 @@ impl<'b> Request<'b> {
     #[inline]
     pub fn keys_with_values(&self, engine: &Engine) -> impl Iterator<Item = &Key<'b>> {
         let (is_used, is_merged) = (self.uses_values(), self.is_merged(engine));
-        let travels = move |key: &Key<'_>| engine.regions.settings.mode_of(key.name).is_some();
+        let travels = move |key: &Key<'_>| engine.regions.settings.prefix_mode(key.name).is_some();
         self.keys.iter().filter(move |key| is_used || (is_merged && travels(key)))
     }
 

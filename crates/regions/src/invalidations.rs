@@ -12,7 +12,7 @@ use crate::slot_map::{SlotMap, Slots};
 use crate::stamp::{RegionId, Stamp};
 use crate::variant::Variant;
 
-/// The `invalidate` keys that an invalidation deletes.
+/// The `invalidate` keys that an invalidation deletes. The bytes are a [name](crate::name_of), which holds their database.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Selector {
     /// Those whose names match this glob pattern.

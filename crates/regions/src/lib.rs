@@ -6,6 +6,7 @@ mod invalidations;
 pub mod link;
 mod marks;
 mod marks_update;
+mod names;
 mod rules;
 mod settings;
 #[cfg(test)]
@@ -20,6 +21,7 @@ pub use bytes::Malformed;
 pub use invalidations::{Invalidations, Selector};
 pub use marks::{Evicted, Mark, Marks};
 pub use marks_update::MarksUpdate;
+pub use names::{has_name, key_of, name_of};
 pub use rules::{RULES_QUESTION, RULES_VERSION, announcement};
 pub use settings::{InvalidSettings, Member, Mode, Origin, Prefix, REGIONS_MAX, Settings};
 pub use slot_map::{SlotMap, Slots};

@@ -66,7 +66,7 @@ pub enum Arrival {
     Compared,
 }
 
-/// A primary, as its links see it.
+/// A primary, as its links see it. They know each key by its [name](crate::name_of).
 pub trait Node {
     /// The time on its clock.
     fn now(&self) -> Millis;

@@ -1,11 +1,13 @@
-//! What the regions of a group agree on: the members and the key prefixes. The text form is used in regions.conf, in
+//! What the regions of a group agree on: the members, the key prefixes and their databases. The text form is used in regions.conf, in
 //! snapshots, in the replication stream and on links.
 
 use std::fmt;
 use std::str::FromStr;
 
+use larder_base::DatabaseSet;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 
+use crate::names::{has_name, key_of};
 use crate::stamp::RegionId;
 
 /// The most regions in one group.
@@ -17,7 +19,13 @@ const SECOND_RULES: &str = "rules 2 (needs Larder 0.2.0 or later)";
 const THIRD_RULES: &str = "rules 3 (needs Larder 0.6.0 or later)";
 /// Precedes `local` and `former` lines.
 const NEW_PREFIXES: &str = "prefixes 2 (needs Larder 0.7.0 or later)";
+/// Precedes the lines that name databases.
+const NEW_DATABASES: &str = "prefixes 3 (needs Larder 0.8.0 or later)";
 const FORMER: &str = "former";
+const DATABASES: &str = "databases";
+const LOCAL_DATABASES: &str = "local-databases";
+/// Follows the cache's name in the keys of a write-behind queue of the libraries. They hold the only copy of their writes.
+const WRITE_QUEUE: &[u8] = b"\0writes{";
 
 /// The start of some keys, and their mode.
 pub type Prefix = (Vec<u8>, Mode);
@@ -61,7 +69,7 @@ pub struct Member {
 }
 
 /// The settings of one region. The default is that of a server that has never been a region.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// A random number that names the group.
     pub group: u64,
@@ -71,11 +79,33 @@ pub struct Settings {
     pub own_name: String,
     /// All regions, this one included.
     pub members: Vec<Member>,
-    /// The prefixes of keys in database 0, in ascending order. The longest match decides.
+    /// The prefixes of keys, in ascending order. The longest match decides.
     pub prefixes: Vec<Prefix>,
     /// The earlier prefixes while a change is under way, and else none. Regions send by the new prefixes and receive by both, so
     /// the invalidations that were on their way still arrive.
     pub former: Vec<Prefix>,
+    /// The databases in which the `invalidate` prefixes hold. The `shared` ones hold in database 0.
+    pub databases: DatabaseSet,
+    /// The earlier databases, while a change of them is under way. [`Settings::former`] is then set too.
+    pub former_databases: Option<DatabaseSet>,
+    /// The databases in which the operator expects keys that match a prefix and do not travel. Only the tools read it.
+    pub local_databases: DatabaseSet,
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        Settings {
+            group: 0,
+            epoch: 0,
+            own_name: String::new(),
+            members: Vec::new(),
+            prefixes: Vec::new(),
+            former: Vec::new(),
+            databases: first_database(),
+            former_databases: None,
+            local_databases: DatabaseSet::EMPTY,
+        }
+    }
 }
 
 /// The group that some data comes from, and the epoch of its settings then.
@@ -134,7 +164,13 @@ impl Settings {
     /// The settings of a server that leaves its region, while the region stays in the group.
     #[must_use]
     pub fn left(&self) -> Settings {
-        Settings { members: Vec::new(), former: Vec::new(), ..self.clone() }
+        Settings { members: Vec::new(), ..self.completed() }
+    }
+
+    /// The settings after the change that is under way.
+    #[must_use]
+    pub fn completed(&self) -> Settings {
+        Settings { former: Vec::new(), former_databases: None, ..self.clone() }
     }
 
     /// The origin of data that is written under these settings.
@@ -163,27 +199,83 @@ impl Settings {
         self.to_string().replacen(&format!("{THIRD_RULES}\n"), "", 1)
     }
 
-    /// How a key of database 0 travels; `None` if it stays local.
+    /// The mode of a key's longest prefix, whatever its database; `None` if that is `local` or missing.
     #[inline]
-    pub fn mode_of(&self, key: &[u8]) -> Option<Mode> {
+    pub fn prefix_mode(&self, key: &[u8]) -> Option<Mode> {
         mode_in(&self.prefixes, key)
     }
 
-    /// The mode in which other regions may change a key. It differs from [`Settings::mode_of`] only during a change of prefixes.
-    pub fn received_mode_of(&self, key: &[u8]) -> Option<Mode> {
-        self.mode_of(key).or_else(|| mode_in(&self.former, key))
+    /// How a key of a database travels; `None` if it stays local.
+    #[inline]
+    pub fn mode_at(&self, db: u8, key: &[u8]) -> Option<Mode> {
+        mode_within(&self.prefixes, self.databases, (db, key)).filter(|it| can_travel(*it, db, key))
     }
 
-    /// Whether the change of prefixes that is under way makes this an `invalidate` key. Its deletions did not travel before.
-    pub fn starts_to_invalidate(&self, key: &[u8]) -> bool {
+    /// How the key with this [name](crate::name_of) travels. A key of database 0 is its own name.
+    #[inline]
+    pub fn mode_of(&self, name: &[u8]) -> Option<Mode> {
+        mode_within(&self.prefixes, self.databases, key_of(name))
+    }
+
+    /// The mode in which other regions may change the key with this name. It differs from [`Settings::mode_of`] only during a change.
+    pub fn received_mode_of(&self, name: &[u8]) -> Option<Mode> {
+        self.mode_of(name).or_else(|| self.former_mode(key_of(name)))
+    }
+
+    fn former_mode(&self, place: (u8, &[u8])) -> Option<Mode> {
+        mode_within(&self.former, self.former_databases.unwrap_or(self.databases), place)
+    }
+
+    /// Whether a join, a repair or another region's pattern may delete a key.
+    pub fn is_cached(&self, db: u8, key: &[u8]) -> bool {
+        let mode = self.mode_at(db, key).or_else(|| self.former_mode((db, key)));
+        mode == Some(Mode::Invalidate) && can_travel(Mode::Invalidate, db, key)
+    }
+
+    /// The mode of a key's prefix, if only its database keeps the key from travelling, and the operator has not chosen that.
+    pub fn missed_mode(&self, db: u8, key: &[u8]) -> Option<Mode> {
+        let mode = self.prefix_mode(key).filter(|it| can_travel(*it, db, key));
+        mode.filter(|it| !holds_in(*it, self.databases, db) && !self.local_databases.contains(db))
+    }
+
+    /// Whether any key of a database can have a [`Settings::missed_mode`].
+    pub fn may_miss(&self, db: u8) -> bool {
+        let misses = |row: &Prefix| row.1 != Mode::Local && !holds_in(row.1, self.databases, db);
+        !self.local_databases.contains(db) && self.prefixes.iter().any(misses)
+    }
+
+    /// The databases in which keys travel, or still arrive during a change. They must be sharded.
+    pub fn linked_databases(&self) -> DatabaseSet {
+        let has = |mode| self.prefixes.iter().chain(&self.former).any(|row| row.1 == mode);
+        let named = self.databases.iter().chain(self.former_databases.unwrap_or_default().iter());
+        let cached = has(Mode::Invalidate).then_some(named);
+        cached.into_iter().flatten().chain(has(Mode::Shared).then_some(0)).collect()
+    }
+
+    /// Whether the settings have lines about databases, which releases before 0.8 cannot read.
+    pub fn names_databases(&self) -> bool {
+        self.databases != first_database()
+            || self.former_databases.is_some()
+            || !self.local_databases.is_empty()
+    }
+
+    /// Whether the same keys travel under both settings, apart from a change that is under way.
+    pub fn has_same_keys(&self, other: &Settings) -> bool {
+        (&self.prefixes, self.databases) == (&other.prefixes, other.databases)
+    }
+
+    /// Whether the change that is under way makes this an `invalidate` key. Its deletions did not travel before.
+    pub fn starts_to_invalidate(&self, db: u8, key: &[u8]) -> bool {
         self.is_changing()
-            && self.mode_of(key) == Some(Mode::Invalidate)
-            && mode_in(&self.former, key).is_none()
+            && self.mode_at(db, key) == Some(Mode::Invalidate)
+            && self.former_mode((db, key)).is_none()
     }
 
     /// Whether the change that is under way does that to any key.
     pub fn starts_to_invalidate_any(&self) -> bool {
-        self.prefixes.iter().chain(&self.former).any(|row| self.starts_to_invalidate(&row.0))
+        let rows = || self.prefixes.iter().chain(&self.former);
+        self.is_changing()
+            && self.databases.iter().any(|db| rows().any(|it| self.starts_to_invalidate(db, &it.0)))
     }
 
     /// Whether a change of prefixes is under way.
@@ -208,7 +300,7 @@ impl Settings {
 
     /// Whether a key that begins with these bytes can have this mode.
     pub fn may_have(&self, mode: Mode, start: &[u8]) -> bool {
-        self.mode_of(start) == Some(mode)
+        self.prefix_mode(start) == Some(mode)
             || self.prefixes.iter().any(|row| row.1 == mode && row.0.starts_with(start))
     }
 
@@ -244,7 +336,17 @@ impl Settings {
         if self.prefixes.iter().all(|row| row.1 == Mode::Local) {
             return refuse("a group needs a shared or an invalidate prefix".to_owned());
         }
+        let is_unfit = |set: DatabaseSet| set.is_empty() || set.contains(u8::MAX);
+        if is_unfit(self.databases) || self.former_databases.is_some_and(is_unfit) {
+            return refuse("the invalidate prefixes need a database from 0 to 254".to_owned());
+        }
+        if self.databases != first_database() && !self.may_have(Mode::Invalidate, b"") {
+            return refuse("only invalidate prefixes can hold outside database 0".to_owned());
+        }
         match self.former.len() {
+            0 if self.former_databases.is_some() => {
+                refuse("former databases need former prefixes".to_owned())
+            }
             0 => Ok(()),
             1..=PREFIXES_MAX => self.check_same_shared_keys(&self.former),
             _ => refuse(format!("a group has at most {PREFIXES_MAX} former prefixes")),
@@ -259,7 +361,7 @@ impl Settings {
 
     fn read_line(&mut self, line: &str) -> Option<()> {
         match *line.split(' ').collect::<Vec<_>>() {
-            _ if [SECOND_RULES, THIRD_RULES, NEW_PREFIXES].contains(&line) => {}
+            _ if [SECOND_RULES, THIRD_RULES, NEW_PREFIXES, NEW_DATABASES].contains(&line) => {}
             ["group", number] => self.group = u64::from_str_radix(number, 16).ok()?,
             ["epoch", number] => self.epoch = number.parse().ok()?,
             ["self", name] => name.clone_into(&mut self.own_name),
@@ -269,6 +371,9 @@ impl Settings {
                 joined: joined.parse().ok()?,
                 addresses: addresses.split(',').map(str::to_owned).collect(),
             }),
+            [DATABASES, list] => self.databases = DatabaseSet::parse(list)?,
+            [LOCAL_DATABASES, list] => self.local_databases = DatabaseSet::parse(list)?,
+            [FORMER, DATABASES, list] => self.former_databases = Some(DatabaseSet::parse(list)?),
             [FORMER, mode, pattern] => self.former.push(read_prefix(mode, pattern)?),
             [mode, pattern] => self.prefixes.push(read_prefix(mode, pattern)?),
             _ => return None,
@@ -286,6 +391,15 @@ impl fmt::Display for Settings {
         }
         if self.is_changing() || self.prefixes.iter().any(|row| row.1 == Mode::Local) {
             writeln!(f, "{NEW_PREFIXES}")?;
+        }
+        if self.names_databases() {
+            writeln!(f, "{NEW_DATABASES}\n{DATABASES} {}", self.databases)?;
+        }
+        if let Some(former) = self.former_databases {
+            writeln!(f, "{FORMER} {DATABASES} {former}")?;
+        }
+        if !self.local_databases.is_empty() {
+            writeln!(f, "{LOCAL_DATABASES} {}", self.local_databases)?;
         }
         let line = |(prefix, mode): &Prefix| format!("{} {}", mode.name(), pattern(prefix));
         self.prefixes.iter().try_for_each(|row| writeln!(f, "{}", line(row)))?;
@@ -317,6 +431,33 @@ fn mode_in(prefixes: &[Prefix], key: &[u8]) -> Option<Mode> {
     // Among the prefixes of one key, the longest sorts last.
     let (_, mode) = prefixes.iter().rev().find(|(prefix, _)| key.starts_with(prefix))?;
     (*mode != Mode::Local).then_some(*mode)
+}
+
+#[inline]
+fn mode_within(
+    prefixes: &[Prefix],
+    databases: DatabaseSet,
+    (db, key): (u8, &[u8]),
+) -> Option<Mode> {
+    mode_in(prefixes, key).filter(|mode| holds_in(*mode, databases, db))
+}
+
+#[inline]
+fn holds_in(mode: Mode, databases: DatabaseSet, db: u8) -> bool {
+    if mode == Mode::Shared { db == 0 } else { databases.contains(db) }
+}
+
+/// False for the few keys that stay in their region although their prefix has this mode.
+#[inline]
+fn can_travel(mode: Mode, db: u8, key: &[u8]) -> bool {
+    let is_queue =
+        || key.contains(&0) && key.windows(WRITE_QUEUE.len()).any(|it| it == WRITE_QUEUE);
+    has_name(db, key) && (mode == Mode::Shared || !is_queue())
+}
+
+/// The databases of a group that names none.
+fn first_database() -> DatabaseSet {
+    DatabaseSet::from_iter([0])
 }
 
 fn read_prefix(mode: &str, pattern: &str) -> Option<Prefix> {
@@ -389,7 +530,7 @@ mod tests {
             assert_eq!(new.to_string().parse().ok(), is_same.then(|| new.clone()));
             if is_same {
                 accepted += 1;
-                let starts = keys.iter().any(|key| new.starts_to_invalidate(key));
+                let starts = keys.iter().any(|key| new.starts_to_invalidate(0, key));
                 assert_eq!(new.starts_to_invalidate_any(), starts);
             }
             let mut bytes = new.to_string().into_bytes();
@@ -409,6 +550,34 @@ mod tests {
         assert_eq!(settings.mode_of(b"page:1"), Some(Mode::Invalidate));
         assert!(!settings.may_have(Mode::Invalidate, b"page:lock:"));
         assert!(settings.to_string().contains(NEW_PREFIXES));
+    }
+
+    #[test]
+    fn prefixes_hold_only_in_the_databases_of_the_group() {
+        let stored: Settings = SAMPLE.parse().unwrap();
+        assert_eq!([0, 1].map(|db| stored.mode_at(db, b"page:1")), [Some(Mode::Invalidate), None]);
+        assert!(!stored.to_string().contains(DATABASES));
+        let named: Settings = format!("{SAMPLE}databases 1,2\nlocal-databases 3").parse().unwrap();
+        assert_eq!(named.to_string().parse(), Ok(named.clone()));
+        assert_eq!(named.linked_databases().to_string(), "0,1,2");
+        let (cached, shared) = (Some(Mode::Invalidate), Some(Mode::Shared));
+        for (db, key, mode, missed) in [
+            (0, &b"page:1"[..], None, cached),
+            (1, b"page:1", cached, None),
+            (3, b"page:1", None, None),
+            (0, b"page:count:1", shared, None),
+            (1, b"page:count:1", None, shared),
+            (1, b"page:\0writes{page:}:stream", None, None),
+            (0, &crate::name_of(1, b"page:1"), None, None),
+        ] {
+            assert_eq!((named.mode_at(db, key), named.missed_mode(db, key)), (mode, missed));
+            assert_eq!(named.is_cached(db, key), mode == cached);
+        }
+        let (former, former_databases) = (stored.prefixes, Some(stored.databases));
+        let changing = Settings { former, former_databases, ..named };
+        assert_eq!(changing.to_string().parse(), Ok(changing.clone()));
+        assert_eq!(changing.received_mode_of(b"page:1"), cached);
+        assert!(changing.starts_to_invalidate(1, b"page:1") && changing.starts_to_invalidate_any());
     }
 
     #[test]
@@ -432,6 +601,8 @@ mod tests {
             ("region asia 2 1 h", "host:port"),
             ("region a/b 2 1 h:1", "not a region name"),
             ("invalidate page:*", "prefix is listed twice"),
+            ("databases 255", "from 0 to 254"),
+            ("former databases 1", "need former prefixes"),
             ("invalidate %f*", "cannot read"),
         ] {
             let error = format!("{SAMPLE}{line}").parse::<Settings>().unwrap_err().to_string();

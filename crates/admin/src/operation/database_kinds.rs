@@ -13,6 +13,7 @@ use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
 use super::settings::{secret, stored};
 use crate::backup::counted;
+use crate::info::Info;
 use crate::survey::Survey;
 
 const CLUSTER_CLIENTS: &str = "With several shards, clients with cluster support get ASK in an unsharded database, which many do not \
@@ -40,14 +41,16 @@ pub fn set_databases(
     session.execute(&plan)
 }
 
-/// The first member that answers and cannot have unsharded databases, as a sentence.
-pub(crate) fn unable_member(survey: &Survey) -> Option<String> {
+/// The first member that answers and cannot have these databases unsharded, as a sentence.
+pub(crate) fn unable_member(survey: &Survey, unsharded: DatabaseSet) -> Option<String> {
     survey.answering().into_iter().find_map(|node| {
         let (info, address) = (survey.info(node.id)?, &node.address);
-        if info.is_region() {
-            return Some(format!(
-                "Node {address} belongs to a region, and regions cannot have unsharded databases."
-            ));
+        let linked = info.region_databases();
+        if let Some(db) = unsharded.iter().find(|db| linked.contains(*db)) {
+            return Some(match linked.contains(u8::MAX) {
+                true => format!("Node {address} belongs to a region, and needs Larder 0.8 for unsharded databases."),
+                false => format!("Node {address} belongs to a region, and database {db} must stay sharded because its keys travel."),
+            });
         }
         node.databases.is_none().then(|| {
             format!(
@@ -165,10 +168,14 @@ impl KindChange {
 
     fn check(self, session: &mut Session) -> Result<(), Failure> {
         let survey = session.survey();
-        if let Some(problem) = unable_member(survey) {
-            return Err(Failure::new(problem).advise(
-                "Replace or remove that node, or keep such programs on a cluster of one shard.",
-            ));
+        if let Some(problem) = unable_member(survey, self.wanted) {
+            let is_region = survey.info(survey.seed).is_some_and(Info::is_region);
+            return Err(Failure::new(problem).advise(match is_region {
+                true => "Give such programs a database outside the group of regions.",
+                false => {
+                    "Replace or remove that node, or keep such programs on a cluster of one shard."
+                }
+            }));
         }
         if let Some(problem) = conditions::serving(survey) {
             return Err(Failure::passing(problem));
@@ -236,7 +243,7 @@ impl KindChange {
         session: &mut Session,
         founder: NodeId,
     ) -> Result<Task<'static>, Failure> {
-        if let Some(problem) = unable_member(session.survey()) {
+        if let Some(problem) = unable_member(session.survey(), self.wanted) {
             return Err(
                 Failure::new(problem).advise("Upgrade that node, or leave out unshardedDatabases.")
             );

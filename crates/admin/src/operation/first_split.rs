@@ -7,6 +7,7 @@ use super::failure::Failure;
 use super::session::Session;
 use super::settings::Change;
 use crate::backup::age;
+use crate::info::Info;
 use crate::memory::mib;
 use crate::plan::Draft;
 
@@ -112,26 +113,38 @@ fn gain(databases: &[Database], unsharded: DatabaseSet) -> String {
 
 /// The way to a growth that breaks nothing. Only the operator knows the programs, so nothing of it happens by itself.
 fn proposal(session: &Session, databases: &[Database], broken: DatabaseSet) -> String {
+    let survey = session.survey();
+    // A region of 0.7 names all databases. Its refusal to unshard one then advises the upgrade.
+    let linked = survey.info(survey.seed).map(Info::region_databases);
+    let linked = linked.filter(|it| !it.contains(u8::MAX)).unwrap_or_default();
+    let bound = broken.iter().filter(|db| linked.contains(*db));
+    let mut lines: Vec<String> = bound.map(|db| out_of_group(databases, linked, db)).collect();
+    let broken: DatabaseSet = broken.iter().filter(|db| !linked.contains(*db)).collect();
     let unsharded = databases.iter().filter(|it| it.is_unsharded).map(|it| it.number);
     let list: DatabaseSet = unsharded.chain(broken.iter()).collect();
-    let mut lines = vec![
-        format!(
+    if !broken.is_empty() {
+        lines.push(format!(
             "To keep these programs working, leave their databases unsharded, and then run this command again:\n\n    \
              larder cluster database unshard {} {}\n",
             session.seed(),
             broken.to_string().replace(',', " ")
-        ),
-        format!(
+        ));
+        lines.push(format!(
             "In a cluster file or the chart, that is unshardedDatabases: [{list}]. {} {LATER}",
             gain(databases, list)
-        ),
-    ];
+        ));
+    }
     let largest =
         databases.iter().filter(|it| broken.contains(it.number)).max_by_key(|it| it.bytes);
     let holds_most = |it: &&Database| 2 * it.bytes >= bytes_in(databases, |_| true);
-    lines.extend(
-        largest.filter(holds_most).map(|shared| separation(session, databases, shared.number)),
-    );
+    if let Some(shared) = largest.filter(holds_most) {
+        lines.push(separation(session, databases, shared.number));
+        lines.extend((!linked.is_empty()).then(|| {
+            "This cluster is a region. Before a cache moves, add its new database with `larder geo change-prefixes --invalidate-databases`, \
+             or its invalidations reach no other region."
+                .to_owned()
+        }));
+    }
     lines.push(
         "To go on as it is, add --allow-crossslot, or set allowCrossslot in the file or the chart."
             .to_owned(),
@@ -139,10 +152,25 @@ fn proposal(session: &Session, databases: &[Database], broken: DatabaseSet) -> S
     lines.join("\n")
 }
 
+/// The first database above 0 that nothing uses.
+fn free_database(databases: &[Database], taken: DatabaseSet) -> u8 {
+    let is_free = |db: &u8| !taken.contains(*db) && databases.iter().all(|it| it.number != *db);
+    (1..=u8::MAX).find(is_free).unwrap_or(1)
+}
+
+/// The way out for a program that needs one shard, and works in a database whose keys travel between regions.
+fn out_of_group(databases: &[Database], linked: DatabaseSet, db: u8) -> String {
+    let free = free_database(databases, linked);
+    format!(
+        "Database {db} must stay sharded, because its keys travel between regions. Let the program that needs one shard finish its work, \
+         and move it to database {free} by ending its URL in /{free}. Then unshard that database, and clear the record with CONFIG RESETSTAT \
+         on each node."
+    )
+}
+
 /// Which side can leave a database that the cache may share with a program that needs one shard.
 fn separation(session: &Session, databases: &[Database], db: u8) -> String {
-    let free =
-        (1..=u8::MAX).find(|free| databases.iter().all(|it| it.number != *free)).unwrap_or(1);
+    let free = free_database(databases, DatabaseSet::EMPTY);
     let survey = session.survey();
     let any_node_has = |field| {
         survey

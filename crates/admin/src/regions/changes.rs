@@ -1,6 +1,7 @@
 //! `create`, `add-region`, `refresh` and `remove-region`. Each works out the settings that all regions are to have, and sends them to the
 //! primaries that lack them.
 
+mod databases;
 mod joining;
 mod prefixes;
 
@@ -10,8 +11,9 @@ use std::time::{Duration, Instant, SystemTime};
 use larder_base::modules::VALUE_TYPES;
 use larder_regions::{Member, Mode, RegionId, Settings};
 
+pub use self::databases::Databases;
 use self::joining::KeyPlan;
-pub use self::joining::{Joining, SharedKeys};
+pub use self::joining::{CachesElsewhere, Joining, SharedKeys};
 use super::{
     NamedRegion, Primary, Servers, Status, addresses_of, group_at, known_addresses, member_servers,
     servers,
@@ -35,6 +37,8 @@ pub struct Operation<'a> {
     pub operator: &'a mut dyn Operator,
     /// Whether any server has been changed.
     pub has_begun: bool,
+    /// The plan may drop `invalidate` keys that have no TTL.
+    pub accepts_loss: bool,
     /// Steps that join the plan, and run before the settings are sent.
     pub preparations: Vec<Preparation<'a>>,
 }
@@ -54,11 +58,22 @@ struct Found {
     /// A warning for each primary that is down, and so keeps its settings.
     passed_over: Vec<String>,
     keys: KeyPlan,
+    /// It is the first region of a new group, whose keys the others join.
+    is_founder: bool,
 }
 
 impl Found {
     fn is_joining(&self) -> bool {
-        self.primaries.iter().any(Primary::is_joining)
+        self.primaries.iter().any(|primary| self.joins(primary))
+    }
+
+    fn joins(&self, primary: &Primary) -> bool {
+        !self.is_founder && primary.is_joining()
+    }
+
+    /// The primaries whose keys are the group's already.
+    fn members(&self) -> impl Iterator<Item = &Primary> {
+        self.primaries.iter().filter(|primary| !self.joins(primary))
     }
 
     /// A region that is to be in the group. Only nodes that are down and own no slots may be missing.
@@ -71,7 +86,13 @@ impl Found {
         });
         let passed_over = passed_over.collect();
         let primaries = servers.require(|missing| missing.owns_slots || missing.is_running)?;
-        Ok(Found { name: name.to_owned(), primaries, passed_over, keys: KeyPlan::default() })
+        Ok(Found {
+            name: name.to_owned(),
+            primaries,
+            passed_over,
+            keys: KeyPlan::default(),
+            is_founder: false,
+        })
     }
 
     /// A region that is to leave the group. Its servers may be down, but a server that runs has to be told.
@@ -103,7 +124,13 @@ impl Found {
             }
         };
         primaries.retain(|it| it.settings.group == group.group && it.settings.own_name == name);
-        Ok(Found { name: name.to_owned(), primaries, passed_over, keys: KeyPlan::default() })
+        Ok(Found {
+            name: name.to_owned(),
+            primaries,
+            passed_over,
+            keys: KeyPlan::default(),
+            is_founder: false,
+        })
     }
 
     /// Refuses a server that may be a copy: it would get the change in place of the real region.
@@ -126,6 +153,7 @@ impl Found {
 pub fn found_group(
     regions: &[NamedRegion],
     mut prefixes: Vec<(Vec<u8>, Mode)>,
+    databases: Databases,
 ) -> Result<Settings, Failure> {
     prefixes.sort();
     let own_name = regions.first().map(|region| region.name.clone()).unwrap_or_default();
@@ -134,27 +162,28 @@ pub fn found_group(
     for region in regions {
         settings.members.push(new_member(&settings, region));
     }
-    checked(settings)
+    checked(databases.applied_to(settings))
 }
 
 impl Operation<'_> {
-    /// Joins servers or clusters into a group of regions.
+    /// Joins servers or clusters into a group of regions. The first one founds the group, and the others join it.
     ///
     /// # Errors
-    /// A region is unreachable, belongs to another group, or refuses.
+    /// A region is unreachable, belongs to another group or refuses, or the plan needs a choice that `joining` lacks.
     pub fn create(
         &mut self,
         regions: &[NamedRegion],
         prefixes: Vec<(Vec<u8>, Mode)>,
+        joining: Joining,
     ) -> Result<Outcome, Failure> {
-        let mut group = found_group(regions, prefixes)?;
+        let mut group = found_group(regions, prefixes, joining.databases)?;
         let mut found = Vec::new();
         for NamedRegion { name, addresses } in regions {
             found.push(Found::staying(name, servers(&mut self.pool, addresses)?)?);
         }
         let is_same = |old: &Settings| {
             let shape = |member: &Member| (member.name.clone(), member.addresses.clone());
-            old.prefixes == group.prefixes
+            old.has_same_keys(&group)
                 && old.members.iter().map(shape).eq(group.members.iter().map(shape))
         };
         match all_settings(&found).find(|old| old.own().is_some() && is_same(old)) {
@@ -165,30 +194,18 @@ impl Operation<'_> {
             }
         }
         let seed = regions.first().and_then(|region| region.addresses.first());
-        // Once writes have settled, this is no interrupted run: a region has been rebuilt, and joins again.
-        let has_run = |it: &Primary| {
-            it.settings.group == group.group && it.info.number("region_settled_age_ms").is_some()
-        };
-        if found.iter().flat_map(|region| &region.primaries).any(has_run) {
-            return self.join(seed, group, found, Joining::default());
+        // The first region gets its settings before the others. If one of those has them, the first was rebuilt and joins again.
+        if let Some((first, others)) = found.split_first_mut() {
+            first.is_founder =
+                !all_settings(others).any(|it| it.own().is_some() && it.group == group.group);
         }
-        self.check_documents(&found, &group)?;
-        let has_keys = |region: &&Found| region.primaries.iter().any(|it| it.info.keys() > 0);
-        let mut warnings = Vec::new();
-        if found.iter().filter(has_keys).count() > 1 && !group.patterns(Mode::Shared).is_empty() {
-            warnings.push(
-                "Several regions hold keys. Collections under the same shared key are united. Of two strings or two types, only one value stays."
-                    .to_owned(),
-            );
-        }
-        let outcome = self.apply(&group, &found, warnings)?;
-        self.finish(outcome, seed, &group, &found)
+        self.join(seed, group, found, joining)
     }
 
     /// Adds a new or rebuilt region to the group of the server at `seed`, or gives a member new addresses.
     ///
     /// # Errors
-    /// A region is unreachable, or the new one holds shared keys and `joining` has no choice for them.
+    /// A region is unreachable, or the plan needs a choice that `joining` lacks.
     pub fn add_region(
         &mut self,
         seed: &Address,
@@ -208,13 +225,13 @@ impl Operation<'_> {
                 None => group.members.push(new_member(&group, new)),
             }
         }
-        self.join(Some(seed), checked(group)?, found, joining)
+        self.join(Some(seed), group, found, joining)
     }
 
     /// Gives all members of a group these addresses, and links those again that were rebuilt.
     ///
     /// # Errors
-    /// A region is unreachable, the members are others, or a rebuilt one holds shared keys and `joining` has no choice for them.
+    /// A region is unreachable, the members are others, or the plan needs a choice that `joining` lacks.
     pub fn refresh(
         &mut self,
         regions: &[NamedRegion],
@@ -252,10 +269,10 @@ impl Operation<'_> {
         if members != group.members || newest_epoch(&found) > group.epoch {
             (group.members, group.epoch) = (members, next_epoch(newest_epoch(&found)));
         }
-        self.join(Some(&seed), checked(group)?, found, joining)
+        self.join(Some(&seed), group, found, joining)
     }
 
-    /// Sends the settings of a running group, which some of the regions may be about to join.
+    /// Sends the settings of a group, which some of the regions may be about to join. Every way to join ends here.
     fn join(
         &mut self,
         seed: Option<&Address>,
@@ -263,16 +280,32 @@ impl Operation<'_> {
         mut found: Vec<Found>,
         joining: Joining,
     ) -> Result<Outcome, Failure> {
-        if joining.drops_everywhere {
-            Operation::distrust_all(&mut group, &found)?;
+        let (was_changing, has_joins) = (group.is_changing(), found.iter().any(Found::is_joining));
+        joining.databases.change(&mut group, &found)?;
+        if joining.elsewhere == Some(CachesElsewhere::Drop) {
+            Operation::distrust_all(&mut group, &found, was_changing)?;
         }
-        if found.iter().any(Found::is_joining) {
+        let group = checked(group)?;
+        check_distinct(&found)?;
+        self.check_fit(&group, &found)?;
+        if has_joins || group.former_databases.is_some() {
+            self.require_no_strays(&group, &found)?;
+        }
+        if has_joins {
             self.check_documents(&found, &group)?;
         }
         let warnings = self.plan_joins(&group, &mut found, joining)?;
+        let is_open = has_joins && joining.elsewhere.is_none();
+        if is_open {
+            self.require_no_caches_elsewhere(&group, &found)?;
+        }
         self.plan_change(&group, &mut found)?;
         let outcome = self.apply(&group, &found, warnings)?;
-        self.finish(outcome, seed, &group, &found)
+        let outcome = self.finish(outcome, seed, &group, &found)?;
+        match seed.filter(|_| is_open && outcome == Outcome::Done) {
+            Some(seed) => self.drop_late_keys(seed, &group, &found).map(|()| outcome),
+            None => Ok(outcome),
+        }
     }
 
     /// Removes regions from the group of the server at `seed`. They may be unreachable.
@@ -385,6 +418,18 @@ impl Operation<'_> {
         Ok(())
     }
 
+    /// Refuses primaries that cannot take the settings. It comes before the keys are read, which takes long.
+    fn check_fit(&mut self, group: &Settings, found: &[Found]) -> Result<(), Failure> {
+        for Found { name, primaries, .. } in found {
+            let settings = Settings { own_name: name.clone(), ..group.clone() };
+            for primary in primaries.iter().filter(|it| it.settings != settings) {
+                check_free(primary, &settings)?;
+                self.require_databases(primary, &settings)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Sends the settings to the primaries that lack them, or that are in doubt.
     fn apply(
         &mut self,
@@ -401,6 +446,7 @@ impl Operation<'_> {
                 primaries.iter().filter(|it| it.settings != settings || it.is_in_doubt()).collect();
             lacking.iter().try_for_each(|primary| check_free(primary, &settings))?;
             if !lacking.is_empty() {
+                keys.require_consent(name, self.accepts_loss)?;
                 let text = describe(&settings, &lacking) + &keys.text;
                 steps.push((text, settings, lacking, keys.join));
                 losses.extend(
@@ -473,7 +519,7 @@ impl Operation<'_> {
         let (mut progressed, mut last) = (Instant::now(), (String::new(), 0));
         let mut slots_left = 0;
         loop {
-            let status = Status::of(&mut self.pool, seed)?;
+            let status = Status::of_links(&mut self.pool, seed)?;
             if status.state() == "up" {
                 return Ok(());
             }
@@ -553,11 +599,6 @@ fn check_free(primary: &Primary, settings: &Settings) -> Result<(), Failure> {
                     "Take it out of its group first: larder geo remove-region {address} {name}"
                 )))
         }
-        (_, Some(_)) if !primary.info.unsharded().is_empty() => Err(Failure::new(format!(
-            "The cluster of {address} has unsharded databases ({}), which a region cannot have.",
-            primary.info.unsharded()
-        ))
-        .advise("Make them sharded with `larder cluster database shard`. With one shard, that changes nothing for your programs.")),
         _ => Ok(()),
     }
 }
@@ -578,6 +619,12 @@ fn describe(settings: &Settings, primaries: &[&Primary]) -> String {
         text.extend(
             (!patterns.is_empty()).then(|| format!("; {} {}", mode.name(), patterns.join(" "))),
         );
+    }
+    if settings.names_databases() {
+        text += &format!("; invalidate databases {}", settings.databases);
+    }
+    if !settings.local_databases.is_empty() {
+        text += &format!("; local databases {}", settings.local_databases);
     }
     text
 }

@@ -4,23 +4,32 @@
 mod changes;
 mod expected;
 mod status;
+mod strays;
 
+use std::ops::ControlFlow;
 use std::str::FromStr;
 
+use larder_base::DatabaseSet;
+use larder_base::release::Release;
 use larder_cluster::layout::Health;
 use larder_regions::Settings;
 use larder_remote::{Cause, Connection, Error};
 
-pub use self::changes::{Joining, Operation, Preparation, SharedKeys, found_group};
+pub use self::changes::{
+    CachesElsewhere, Databases, Joining, Operation, Preparation, SharedKeys, found_group,
+};
 pub use self::expected::ExpectedRegion;
 pub(crate) use self::status::faults_in;
 pub use self::status::{LinkStatus, RegionStatus, Status, links_of};
+pub use self::strays::Stray;
 use crate::operation::window;
 use crate::operation::{Failure, Remedy};
 use crate::{Address, Info, Pool, Value, replies};
 
 /// The user as which the links between profiles log in.
 pub const LINK_USER: &str = "region-link";
+/// The first release whose regions know other databases than 0.
+const WITH_DATABASES: Release = Release::new(0, 8);
 
 /// A region as the operator names it: `NAME=HOST:PORT[,HOST:PORT...]`.
 #[derive(Clone, Debug)]
@@ -49,6 +58,8 @@ struct Primary {
     /// The default if it has never been a region.
     settings: Settings,
     owns_slots: bool,
+    /// A node of its region that is older than [`WITH_DATABASES`].
+    outdated: Option<Address>,
 }
 
 impl Primary {
@@ -137,6 +148,12 @@ fn servers_at(pool: &mut Pool, seed: &Address) -> Result<Servers, Failure> {
     let survey = pool.survey_from(seed)?;
     let mut servers =
         Servers { has_slots: survey.layout.owners().next().is_some(), ..Servers::default() };
+    let release = |id| Release::parse(survey.info(id)?.text("larder_version"));
+    let outdated = survey
+        .layout
+        .nodes
+        .iter()
+        .find(|node| release(node.id).is_some_and(|it| it < WITH_DATABASES));
     for node in &survey.layout.nodes {
         let address = node.address.clone();
         window::require(&address, survey.info(node.id).map_or("", |it| it.text("larder_version")))?;
@@ -156,6 +173,7 @@ fn servers_at(pool: &mut Pool, seed: &Address) -> Result<Servers, Failure> {
                     info: info.clone(),
                     settings,
                     owns_slots,
+                    outdated: outdated.map(|node| node.address.clone()),
                 });
             }
             None if node.is_primary() || node.health == Health::Unknown => {
@@ -181,6 +199,14 @@ pub(crate) fn scan<E: From<Error>>(
     connection: &mut Connection,
     mut visit: impl FnMut(&mut Connection, &[&[u8]]) -> Result<(), E>,
 ) -> Result<(), E> {
+    scan_until(connection, |connection, keys| visit(connection, keys).map(ControlFlow::Continue))
+}
+
+/// The same, until `visit` breaks off.
+fn scan_until<E: From<Error>>(
+    connection: &mut Connection,
+    mut visit: impl FnMut(&mut Connection, &[&[u8]]) -> Result<ControlFlow<()>, E>,
+) -> Result<(), E> {
     let mut cursor = "0".to_owned();
     loop {
         let reply = connection.call(&["SCAN", &cursor, "COUNT", "1000"])?;
@@ -188,12 +214,29 @@ pub(crate) fn scan<E: From<Error>>(
             return Err(connection.error(Cause::Unexpected("SCAN".to_owned())).into());
         };
         let keys: Vec<&[u8]> = replies::items(keys).iter().filter_map(Value::as_bytes).collect();
-        visit(connection, &keys)?;
+        let flow = visit(connection, &keys)?;
         replies::text(next).clone_into(&mut cursor);
-        if cursor == "0" {
+        if cursor == "0" || flow.is_break() {
             return Ok(());
         }
     }
+}
+
+/// Runs `work` with each of these databases selected, and leaves the connection in database 0.
+fn in_databases<E: From<Error>>(
+    connection: &mut Connection,
+    databases: DatabaseSet,
+    mut work: impl FnMut(&mut Connection, u8) -> Result<(), E>,
+) -> Result<(), E> {
+    databases.iter().try_for_each(|db| {
+        if db == 0 {
+            return work(connection, db);
+        }
+        connection.call(&["SELECT", &db.to_string()])?;
+        let result = work(connection, db);
+        connection.call(&["SELECT", "0"])?;
+        result
+    })
 }
 
 /// The settings of a server that is a region. The server may be Redis or Valkey.

@@ -1,15 +1,17 @@
 //! The state of all regions of a group, from the INFO of their primaries.
 
 use larder_cluster::layout::RegionFault;
-use larder_regions::Mode;
+use larder_regions::{Mode, Settings};
 use serde::Serialize;
 
-use super::{Primary, group_at, known_addresses, member_servers};
+use super::{Primary, Stray, group_at, known_addresses, member_servers, strays};
 use crate::operation::Failure;
 use crate::{Address, Info, Pool};
 
 /// The states of a link, the best first.
 const STATES: [&str; 3] = ["up", "syncing", "down"];
+/// The keys that a status reads in each database outside the group. A cache there has many keys, so a part shows it.
+const SAMPLE_KEYS: usize = 20_000;
 
 /// A group of regions.
 #[derive(Debug, Serialize)]
@@ -20,6 +22,10 @@ pub struct Status {
     pub invalidate: Vec<String>,
     /// The prefixes that take keys out of shorter ones.
     pub local: Vec<String>,
+    /// The databases in which the `invalidate` prefixes hold.
+    pub invalidate_databases: Vec<u8>,
+    /// The databases whose keys may match a prefix without travelling.
+    pub local_databases: Vec<u8>,
     /// A change of the prefixes is unfinished.
     pub is_changing: bool,
     /// The regions.
@@ -47,6 +53,10 @@ pub struct RegionStatus {
     pub rules: Option<u64>,
     /// Its links to the other regions.
     pub links: Vec<LinkStatus>,
+    /// Keys that match a prefix, but lie in a database where it does not hold.
+    pub strays: Vec<Stray>,
+    /// Why the search for such keys failed.
+    pub strays_error: Option<String>,
 }
 
 /// The links between the primaries of a region and another region. The worst one counts.
@@ -65,22 +75,28 @@ pub struct LinkStatus {
 }
 
 impl Status {
-    /// Asks all regions of the group that the server at `seed` belongs to.
-    ///
-    /// # Errors
-    /// That server is unreachable, or is not a region.
-    pub fn of(pool: &mut Pool, seed: &Address) -> Result<Status, Failure> {
-        Status::of_some(pool, seed, |_| true)
+    /// Asks all regions of the group that the server at `seed` belongs to, and reads no keys.
+    pub(super) fn of_links(pool: &mut Pool, seed: &Address) -> Result<Status, Failure> {
+        Status::gather(pool, seed, |_| true, false)
     }
 
-    /// The same for a caller that can ask only some regions.
+    /// Asks the regions that the caller has a login for, and looks for keys that do not travel.
     ///
     /// # Errors
-    /// Those of [`Status::of`].
+    /// The server at `seed` is unreachable, or is not a region.
     pub fn of_some(
         pool: &mut Pool,
         seed: &Address,
         can_ask: impl Fn(&str) -> bool,
+    ) -> Result<Status, Failure> {
+        Status::gather(pool, seed, can_ask, true)
+    }
+
+    fn gather(
+        pool: &mut Pool,
+        seed: &Address,
+        can_ask: impl Fn(&str) -> bool,
+        reads_keys: bool,
     ) -> Result<Status, Failure> {
         let group = group_at(pool, seed)?;
         let mut regions = Vec::new();
@@ -94,13 +110,26 @@ impl Status {
             let known = known_addresses(pool, &group, &member.name, seed);
             let servers = member_servers(pool, &group, &member.name, seed, &known);
             match servers.and_then(|servers| servers.require(|missing| missing.owns_slots)) {
-                Ok(primaries) => region.read(&primaries),
+                Ok(primaries) => {
+                    region.read(&primaries);
+                    if reads_keys && group.members.len() > 1 {
+                        region.find_strays(pool, &primaries, &group);
+                    }
+                }
                 Err(failure) => region.error = Some(failure.problem),
             }
             regions.push(region);
         }
         let [shared, invalidate, local] = Mode::ALL.map(|it| group.patterns(it));
-        Ok(Status { shared, invalidate, local, is_changing: group.is_changing(), regions })
+        Ok(Status {
+            shared,
+            invalidate,
+            local,
+            invalidate_databases: group.databases.iter().collect(),
+            local_databases: group.local_databases.iter().collect(),
+            is_changing: group.is_changing(),
+            regions,
+        })
     }
 
     /// The state of the worst link. A region that cannot be asked counts as down.
@@ -111,23 +140,40 @@ impl Status {
         links.chain(failed).max_by_key(|state| rank(state)).unwrap_or("up")
     }
 
-    /// One sentence for each region or link that is not up.
+    /// One sentence for each region or link that is not up, and for each database whose keys do not travel.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();
-        for RegionStatus { name, error, links, .. } in &self.regions {
+        for RegionStatus { name, error, links, strays, strays_error, .. } in &self.regions {
             problems.extend(error.iter().map(|error| format!("Region {name}: {error}")));
             for link in links.iter().filter(|link| link.state != "up") {
                 let comparing = || format!("{} slots to compare", link.slots_to_compare);
                 let reason = link.error.clone().unwrap_or_else(comparing);
                 problems.push(format!("{name} to {} is {}: {reason}.", link.peer, link.state));
             }
+            problems.extend(strays.iter().map(|stray| {
+                format!(
+                    "{} Run `larder geo change-prefixes`. {}",
+                    stray.problem(name),
+                    stray.advice
+                )
+            }));
+            problems.extend(strays_error.iter().map(|error| {
+                format!("Region {name} may have keys that do not travel, because a database could not be read: {error}")
+            }));
         }
         problems
     }
 }
 
 impl RegionStatus {
+    fn find_strays(&mut self, pool: &mut Pool, primaries: &[Primary], group: &Settings) {
+        match strays::find(pool, primaries, group, SAMPLE_KEYS) {
+            Ok(strays) => self.strays = strays,
+            Err(error) => self.strays_error = Some(error.to_string()),
+        }
+    }
+
     fn read(&mut self, primaries: &[Primary]) {
         for Primary { address, info, settings, .. } in primaries {
             self.keys += info.keys();

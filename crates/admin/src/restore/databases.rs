@@ -10,13 +10,14 @@ use crate::survey::Survey;
 /// The target's list with those of the `saved` databases that it can take over.
 pub fn of_target(survey: &Survey, wanted: Wanted<'_>, saved: DatabaseSet) -> DatabaseSet {
     let (layout, present) = (&survey.layout, survey.layout.unsharded());
-    if !wanted.adopts_unsharded || unable_member(survey).is_some() {
+    if !wanted.adopts_unsharded {
         return present;
     }
     let can_change = |db: &u8| {
         let list = present.iter().chain([*db]).collect();
-        wanted.data == Some(Existing::Replace)
-            || KindChange::to(layout, list).require_empty(survey).is_ok()
+        unable_member(survey, list).is_none()
+            && (wanted.data == Some(Existing::Replace)
+                || KindChange::to(layout, list).require_empty(survey).is_ok())
     };
     present.iter().chain(saved.iter().filter(can_change)).collect()
 }
@@ -37,7 +38,7 @@ pub fn plan(
     let is_spread =
         |db: &u8| !source.unsharded.contains(*db) && session.layout().owners().count() > 1;
     plan.warnings.extend(saved.iter().filter(is_spread).map(|db| {
-        let reason = unable_member(session.survey()).unwrap_or_else(|| {
+        let reason = unable_member(session.survey(), DatabaseSet::from_iter([db])).unwrap_or_else(|| {
             "To avoid that, unshard it first with `larder cluster database unshard`.".to_owned()
         });
         format!(

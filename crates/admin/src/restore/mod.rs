@@ -75,6 +75,8 @@ pub struct Wanted<'a> {
     pub data: Option<Existing>,
     /// The target is a region, and only the keys that never leave it are written or deleted.
     pub only_own_keys: bool,
+    /// If the target is a region, the keys that travel are written and deleted too.
+    pub with_travelling_keys: bool,
     /// Only the keys of the shard of this node are written or deleted.
     pub only_shard: Option<&'a str>,
     /// Only the keys that match one of these patterns are, if there are any.
@@ -104,6 +106,7 @@ impl Wanted<'_> {
         Wanted {
             data: Some(existing),
             only_own_keys: false,
+            with_travelling_keys: false,
             only_shard: None,
             only_matching: &[],
             ignores_size: false,
@@ -200,7 +203,7 @@ fn plan_data<'a>(
     planned: &Map,
 ) -> Result<Plan<'a>, Failure> {
     let evictions = checks::require_fit(session, source, existing, planned, wanted.ignores_size)?;
-    let region_warnings = region::check(session, source, existing)?;
+    let region_warnings = region::check(session, source, existing, wanted.with_travelling_keys)?;
     if existing == Existing::Refuse {
         let checked = checks::require_nothing_else(session, source);
         checked.map_err(|failure| region::offer_own_keys(session, source, failure))?;
@@ -354,7 +357,11 @@ fn write_keys(session: &mut Session, source: &Source, existing: Existing) -> Res
     in_batches(session, source, "Written", |connection, entries| {
         let (mut commands, mut keys, mut checks) = (Vec::new(), Vec::new(), BTreeMap::new());
         for entry in entries {
-            if !values::has_expired(entry, begun) {
+            let has_expired = values::has_expired(entry, begun);
+            if !source.scope.may_delete(entry.db, &entry.key) {
+                let restore = (!has_expired).then(|| values::whole(entry));
+                commands.extend(restore.transpose().map_err(Failure::new)?);
+            } else if !has_expired {
                 let own = values::commands(entry).map_err(Failure::new)?;
                 if let Some(check) =
                     values::LengthCheck::among(&own, entry).map_err(Failure::new)?

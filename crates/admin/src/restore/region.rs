@@ -34,28 +34,46 @@ fn unlinked(session: &Session) -> Option<String> {
     ))
 }
 
-/// Refuses a restore that a region could not finish, or whose effect on the other regions cannot be known. Returns the
-/// warnings for the plan.
+/// Refuses a restore that a region could not finish, or whose effect on the other regions cannot be known or was not chosen.
+/// Returns the warnings for the plan.
 pub fn check(
     session: &mut Session,
     source: &Source,
     existing: Existing,
+    with_travelling_keys: bool,
 ) -> Result<Vec<String>, Failure> {
     if source.scope.is_local() {
         let keys = counted(source.left_out, "key");
         return Ok(vec![format!(
-            "Left out because of a shared or invalidate prefix: {keys}. No other region is changed, unless the target has to evict shared keys."
+            "Left out because of a shared or invalidate prefix: {keys}. Kept keys with an invalidate prefix are written, but none is deleted. \
+             No other region is changed, unless the target has to evict shared keys."
         )]);
     }
     let Some(settings) = settings_of(session)? else {
         return Ok(Vec::from_iter(unlinked(session)));
     };
-    let shared = count_shared(source, &settings)?;
+    let (shared, cached) = count_travelling(source, &settings)?;
     let peers: Vec<&str> = settings.peers().map(|peer| &*peer.name).collect();
     if peers.is_empty() {
         return Ok(Vec::new());
     }
     let (name, peers) = (&settings.own_name, peers.join(", "));
+    let dangers = [
+        (shared > 0).then(|| format!(
+            "The files hold {}, which would replace newer values and bring deleted keys back in {peers} too.",
+            counted(shared, "shared key")
+        )),
+        (cached > 0).then(|| format!(
+            "The files hold {} with an invalidate prefix, which may have been invalidated since.",
+            counted(cached, "key")
+        )),
+        (existing == Existing::Replace).then(|| format!("--replace would delete keys in {peers} too.")),
+    ];
+    let dangers = Vec::from_iter(dangers.into_iter().flatten()).join(" ");
+    if !with_travelling_keys && !dangers.is_empty() {
+        return Err(Failure::new(format!("The target is region {name}. {dangers}"))
+            .advise(format!("{OFFER} To restore those keys too, add --all-keys.")));
+    }
     // Only with its links up does the target hold what the other regions hold.
     let needs_links = existing == Existing::Replace || (existing == Existing::Refuse && shared > 0);
     let limit = LINK_WAIT.min(session.options.timeout);
@@ -97,15 +115,17 @@ pub fn offer_own_keys(session: &Session, source: &Source, failure: Failure) -> F
     failure.advise(advice)
 }
 
-/// The number of keys in the files that would be shared. Fails for one that a region refuses.
-fn count_shared(source: &Source, settings: &Settings) -> Result<u64, Failure> {
-    let (mut count, now) = (0, now());
-    let is_shared = |it: &Entry| it.db == 0 && settings.mode_of(&it.key) == Some(Mode::Shared);
+/// The numbers of shared and of `invalidate` keys in the files. Fails for one that a region refuses.
+fn count_travelling(source: &Source, settings: &Settings) -> Result<(u64, u64), Failure> {
+    let (mut shared, mut cached, now) = (0, 0, now());
     source.each_key(|entry| {
-        if !is_shared(&entry) || values::has_expired(&entry, now) {
+        let mode = u8::try_from(entry.db).ok().and_then(|db| settings.mode_at(db, &entry.key));
+        let mode = mode.filter(|_| !values::has_expired(&entry, now));
+        cached += u64::from(mode == Some(Mode::Invalidate));
+        if mode != Some(Mode::Shared) {
             return Ok(());
         }
-        count += 1;
+        shared += 1;
         if let Some(what) = obstacle(&entry) {
             let problem = format!(
                 "The key '{}' is {what}, which region {} cannot share.",
@@ -117,7 +137,7 @@ fn count_shared(source: &Source, settings: &Settings) -> Result<u64, Failure> {
         }
         Ok(())
     })?;
-    Ok(count)
+    Ok((shared, cached))
 }
 
 /// Names a value that regions cannot share.

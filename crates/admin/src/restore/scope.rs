@@ -1,27 +1,35 @@
 //! The keys that a restore concerns: all, those of one shard, those that match patterns, or those that never leave a region.
 //!
 //! A group of regions has newer values of the shared keys, and an `invalidate` key from a backup may have been invalidated since. So a
-//! restore of a region's own keys writes and deletes neither, and nothing reaches another region.
+//! restore of a region's own keys writes and deletes neither, and nothing reaches another region. A kept `invalidate` key is no
+//! cached copy, and exists only in its region. It is written, but never deleted, because that deletion would travel.
+
+use std::sync::Arc;
 
 use larder_base::{DatabaseSet, glob};
 use larder_cluster::layout::{Address, Node, ranges_text};
-use larder_regions::Settings;
+use larder_config::key_groups;
+use larder_regions::{Mode, Settings};
 use larder_remote::{Connection, Error};
+use larder_store::kept::Kept;
 
 use super::{Wanted, connection, primaries};
 use crate::backup::total;
 use crate::info::Info;
+use crate::kept;
 use crate::operation::{Failure, Session, in_each_database};
 use crate::regions::{scan, settings_at};
 
 /// The advice that precedes all other ways to restore into a region.
-pub const OFFER: &str = "To restore only this region's own keys, and leave the shared and invalidate keys alone, add --local.";
+pub const OFFER: &str = "To restore only this region's own keys, and leave the shared and cached keys alone, add --local.";
 
 /// The keys that a restore concerns. The default is all keys.
 #[derive(Clone, Default)]
 pub struct Scope {
     /// Only the keys that these settings do not share.
     region: Option<Settings>,
+    /// The key groups of the target and of the backups. The `invalidate` keys that any of them keeps are the region's own.
+    kept: Vec<Arc<Kept>>,
     /// Only the keys that match one of these, if there are any.
     patterns: Vec<String>,
     /// Only the keys of this primary, with the target's unsharded databases.
@@ -32,7 +40,28 @@ impl Scope {
     pub fn of(session: &mut Session, wanted: Wanted<'_>) -> Result<Scope, Failure> {
         let region = wanted.only_own_keys.then(|| Scope::region(session)).transpose()?;
         let shard = wanted.only_shard.map(|name| Scope::shard(session, name)).transpose()?;
-        Ok(Scope { region, patterns: wanted.only_matching.to_vec(), shard })
+        let mut scope =
+            Scope { region, kept: Vec::new(), patterns: wanted.only_matching.to_vec(), shard };
+        if scope.is_local() {
+            let groups = session.option(session.survey().seed, key_groups::OPTION)?;
+            scope.add_key_groups(&groups.unwrap_or_default());
+        }
+        Ok(scope)
+    }
+
+    /// Adds the keys that a value of `key-groups` keeps to those of the region's own.
+    pub fn add_key_groups(&mut self, option: &str) {
+        self.kept.extend(kept::rules(option).map(Arc::new));
+    }
+
+    /// How a key travels, if only the region's own keys are restored.
+    fn mode(&self, db: u64, key: &[u8]) -> Option<Mode> {
+        self.region.as_ref()?.mode_at(u8::try_from(db).ok()?, key)
+    }
+
+    /// Whether one of its keys may be deleted.
+    pub fn may_delete(&self, db: u64, key: &[u8]) -> bool {
+        self.mode(db, key).is_none()
     }
 
     fn shard(session: &mut Session, name: &str) -> Result<(Node, DatabaseSet), Failure> {
@@ -81,7 +110,9 @@ impl Scope {
         let is_in_shard = |(owner, unsharded): &(Node, DatabaseSet)| {
             owner.slots.contains(unsharded.routing_slot(db, key))
         };
-        self.region.as_ref().is_none_or(|settings| db != 0 || settings.mode_of(key).is_none())
+        let is_kept =
+            || u8::try_from(db).is_ok_and(|db| self.kept.iter().any(|it| it.has(db, key)));
+        self.mode(db, key).is_none_or(|mode| mode == Mode::Invalidate && is_kept())
             && self.shard.as_ref().is_none_or(is_in_shard)
             && (self.patterns.is_empty()
                 || self.patterns.iter().any(|it| glob::matches(it.as_bytes(), key)))
@@ -119,7 +150,7 @@ impl Scope {
         let mut count = 0;
         for address in self.primaries(session) {
             session.operator.progress(&format!("Counting the keys of {address}."));
-            self.visit(connection(session, &address)?, |_, keys| {
+            self.visit(connection(session, &address)?, |_, _, keys| {
                 count += keys.len() as u64;
                 Ok(())
             })?;
@@ -129,8 +160,9 @@ impl Scope {
 
     /// Deletes its keys from a primary.
     pub fn flush(&self, connection: &mut Connection) -> Result<(), Error> {
-        self.visit(connection, |connection, keys| {
-            let deletions: Vec<_> = keys.iter().map(|key| vec![b"DEL".as_slice(), key]).collect();
+        self.visit(connection, |connection, db, keys| {
+            let keys = keys.iter().filter(|key| self.may_delete(db, key));
+            let deletions: Vec<_> = keys.map(|key| vec![b"DEL".as_slice(), key]).collect();
             let mut replies = connection.pipeline(&deletions)?.into_iter();
             replies.try_for_each(|reply| connection.checked(reply).map(drop))
         })
@@ -148,7 +180,7 @@ impl Scope {
             ));
         }
         let Some(planned) = &self.region else { return Ok(()) };
-        match Scope::region(session)?.prefixes == planned.prefixes {
+        match Scope::region(session)?.has_same_keys(planned) {
             true => Ok(()),
             false => Err(Failure::passing("The prefixes of the regions have changed meanwhile.")),
         }
@@ -157,14 +189,14 @@ impl Scope {
     fn visit(
         &self,
         connection: &mut Connection,
-        mut visit: impl FnMut(&mut Connection, &[&[u8]]) -> Result<(), Error>,
+        mut visit: impl FnMut(&mut Connection, u64, &[&[u8]]) -> Result<(), Error>,
     ) -> Result<(), Error> {
         in_each_database(connection, |connection, database| {
-            let db = u64::from(database != "0");
+            let db = database.parse().unwrap_or(u64::MAX);
             scan(connection, |connection, keys| {
                 let own: Vec<&[u8]> =
                     keys.iter().copied().filter(|key| self.has(db, key)).collect();
-                visit(connection, &own)
+                visit(connection, db, &own)
             })
         })
     }

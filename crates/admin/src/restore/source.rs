@@ -112,6 +112,10 @@ impl Source {
         source.unsharded = unsharded(source.saved_unsharded());
         source.scope = scope;
         for backup in &source.backups {
+            let options = backup.manifest.settings.options.as_ref();
+            if let Some(groups) = options.and_then(|it| it.get(larder_config::key_groups::OPTION)) {
+                source.scope.add_key_groups(groups);
+            }
             let encoded = backup.manifest.settings.encoded_indexes();
             let place = &backup.folder;
             add_indexes(&mut source.indexes, encoded.as_deref(), place, &mut source.warnings)

@@ -74,6 +74,17 @@ pub fn shown(key: &[u8]) -> String {
     key.get(..100).unwrap_or(key).escape_ascii().to_string()
 }
 
+/// The one command that replaces a key without deleting it first.
+pub fn whole(entry: &Entry) -> Result<Words, String> {
+    let deadline = entry.deadline.map_or(0, |deadline| deadline.0).to_string().into_bytes();
+    let mut restore = vec![b"RESTORE".to_vec(), entry.key.clone(), deadline, payload(entry)?];
+    restore.extend([b"REPLACE".to_vec(), b"ABSTTL".to_vec()]);
+    if let Some(note) = entry.note {
+        restore.extend(NoteOptions::new(note).words().map(<[u8]>::to_vec));
+    }
+    Ok(restore)
+}
+
 /// The commands that replace a key. They have the same result however many of them ran before.
 pub fn commands(entry: &Entry) -> Result<Vec<Words>, String> {
     let command = |name: &str, rest: &[&[u8]]| -> Words {
@@ -83,12 +94,7 @@ pub fn commands(entry: &Entry) -> Result<Vec<Words>, String> {
     let is_whole = matches!(entry.value, Value::Stream(_) | Value::Module(_));
     let mut all = Vec::new();
     if is_whole || !Size::of(entry)?.is_split {
-        let mut restore = command("RESTORE", &[deadline.as_deref().unwrap_or(b"0")]);
-        restore.extend([payload(entry)?, b"REPLACE".to_vec(), b"ABSTTL".to_vec()]);
-        if let Some(note) = entry.note {
-            restore.extend(NoteOptions::new(note).words().map(<[u8]>::to_vec));
-        }
-        all.push(restore);
+        all.push(whole(entry)?);
     } else {
         all.push(command("UNLINK", &[]));
         let (name, elements) = elements(&entry.value);

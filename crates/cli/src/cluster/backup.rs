@@ -43,9 +43,12 @@ pub struct Restore {
     /// Overwrite keys and functions of the same name, and keep the others
     #[arg(long, conflicts_with = "replace")]
     merge: bool,
-    /// In a region, write and delete only its own keys, and leave those with a shared or invalidate prefix alone
+    /// In a region, write and delete only its own keys, and leave shared keys and cached copies alone
     #[arg(long, conflicts_with = "no_data")]
     local: bool,
+    /// In a region, also restore shared keys and cached copies; deleted keys then come back in all regions
+    #[arg(long, conflicts_with_all = ["no_data", "local"])]
+    all_keys: bool,
     /// Write and delete only the keys of the shard of this node, such as one that was lost and rebuilt
     #[arg(long, value_name = "NODE", conflicts_with = "no_data")]
     shard: Option<String>,
@@ -128,6 +131,7 @@ impl Restore {
             adopts_unsharded: !is_declared("unshardedDatabases") && !self.is_selection(),
             data: (!self.no_data).then_some(existing),
             only_own_keys: self.local,
+            with_travelling_keys: self.all_keys,
             only_shard: self.shard.as_deref(),
             only_matching: &self.patterns,
             ignores_size: self.ignore_size,

@@ -42,7 +42,7 @@ pub struct Arguments {
     #[arg(long)]
     pub no_loss: bool,
     /// Keep these databases whole on one shard, for job queues and other programs that need that
-    #[arg(long, value_name = "N,...", value_delimiter = ',', conflicts_with = "regions")]
+    #[arg(long, value_name = "N,...", value_delimiter = ',')]
     pub unsharded_databases: Vec<u8>,
     /// Leave a node down after it has exited
     #[arg(long)]
@@ -52,6 +52,8 @@ pub struct Arguments {
     pub regions: Option<u16>,
     #[command(flatten)]
     pub prefixes: crate::geo::Prefixes,
+    #[command(flatten)]
+    pub region_databases: crate::geo::DatabaseLists,
     /// Arguments for `larder server`.
     #[arg(skip)]
     pub options: Vec<String>,

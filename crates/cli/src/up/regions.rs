@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use larder_admin::regions::{NamedRegion, found_group};
 use larder_base::sort::CompactSort;
-use larder_regions::{Mode, Settings};
+use larder_regions::{Mode, Prefix, Settings};
 use larder_server::system::supervisor::Supervisor;
 
 use super::arguments::Arguments;
@@ -41,6 +41,7 @@ pub fn count(wanted: &Arguments) -> Result<Option<u16>, String> {
             .iter()
             .any(|port| wanted.folder.join(port.to_string()).is_dir())
     };
+    let databases = wanted.region_databases.choice();
     match (wanted.regions, stored) {
         (Some(_), None) if has_cluster() => {
             Err(format!("{place} holds a single cluster. Choose another folder with --dir."))
@@ -51,12 +52,18 @@ pub fn count(wanted: &Arguments) -> Result<Option<u16>, String> {
         (None, None) if !wanted.prefixes.list().is_empty() => {
             Err("--shared and --invalidate need --regions".to_owned())
         }
+        (None, None) if databases.invalidate.or(databases.local).is_some() => {
+            Err("--invalidate-databases and --local-databases need --regions".to_owned())
+        }
         (count, stored) => Ok(count.or(stored)),
     }
 }
 
 /// Runs the regions until `ended` is set.
 pub fn run(wanted: &Arguments, count: u16, ended: &Arc<AtomicBool>) -> Result<(), String> {
+    if !folder(wanted, 0).is_dir() {
+        check_unsharded(wanted)?;
+    }
     let mut regions: Vec<Region> = Vec::new();
     for index in 0..count {
         regions.push(prepare(wanted, index, regions.first().map(|first| &first.options))?);
@@ -69,6 +76,22 @@ pub fn run(wanted: &Arguments, count: u16, ended: &Arc<AtomicBool>) -> Result<()
         process::remove_configs(&region.nodes);
     }
     claim.release(result)
+}
+
+/// The prefixes of a new group.
+fn new_prefixes(wanted: &Arguments) -> Vec<Prefix> {
+    let given = Some(wanted.prefixes.list()).filter(|it| !it.is_empty());
+    given
+        .unwrap_or_else(|| vec![(Vec::new(), Mode::Shared), (b"cache:".to_vec(), Mode::Invalidate)])
+}
+
+/// Refuses to unshard a database of a new group, before any folder is made.
+fn check_unsharded(wanted: &Arguments) -> Result<(), String> {
+    let group = Settings { prefixes: new_prefixes(wanted), ..Settings::default() };
+    let linked = wanted.region_databases.choice().applied_to(group).linked_databases();
+    wanted.unsharded_databases.iter().find(|db| linked.contains(**db)).map_or(Ok(()), |db| {
+        Err(format!("The keys of database {db} travel between the regions. Name another in --unsharded-databases."))
+    })
 }
 
 fn name(index: u16) -> String {
@@ -121,20 +144,19 @@ fn write_settings(wanted: &Arguments, regions: &[Region]) -> Result<Settings, St
             .map(|node| region.options.node_folder(node.ports).join(file))
             .collect()
     };
-    let mut prefixes = wanted.prefixes.list();
+    let (mut prefixes, databases) = (wanted.prefixes.list(), wanted.region_databases.choice());
     prefixes.compact_sort();
     if let Some(text) = regions.iter().flat_map(paths).find_map(|it| fs::read_to_string(it).ok()) {
         let stored =
             Settings::from_file(&text).map_err(|error| format!("regions.conf: {error}"))?;
-        return match prefixes.is_empty() || prefixes == stored.prefixes {
+        let has_prefixes = prefixes.is_empty() || prefixes == stored.prefixes;
+        return match has_prefixes && databases.applied_to(stored.clone()) == stored {
             true => Ok(stored),
-            false => {
-                Err(format!("The regions in {} have other prefixes.", wanted.folder.display()))
-            }
+            false => Err(format!(
+                "The regions in {} have other prefixes or databases.",
+                wanted.folder.display()
+            )),
         };
-    }
-    if prefixes.is_empty() {
-        prefixes = vec![(Vec::new(), Mode::Shared), (b"cache:".to_vec(), Mode::Invalidate)];
     }
     let named = |region: &Region| {
         let ports = region.options.network.ports(0)?;
@@ -143,7 +165,14 @@ fn write_settings(wanted: &Arguments, regions: &[Region]) -> Result<Settings, St
         Ok(NamedRegion { name: region.name.clone(), addresses })
     };
     let named = regions.iter().map(named).collect::<Result<Vec<_>, String>>()?;
-    let group = found_group(&named, prefixes).map_err(|failure| failure.problem)?;
+    let group =
+        found_group(&named, new_prefixes(wanted), databases).map_err(|failure| failure.problem)?;
+    let count = regions.first().map_or(0, |first| first.options.config.cluster_databases);
+    if let Some(db) = group.databases.iter().find(|db| u16::from(*db) >= count) {
+        return Err(format!(
+            "The nodes have no database {db}, because cluster-databases is {count}. Raise that, or change --invalidate-databases."
+        ));
+    }
     for region in regions {
         let text = Settings { own_name: region.name.clone(), ..group.clone() }.to_string();
         for path in paths(region) {
@@ -206,7 +235,7 @@ fn serve(
 fn advice(first: &Region, second: &Region, group: &Settings) -> Result<String, String> {
     let client =
         |region: &Region| super::client_command(&region.wanted, &region.layout, &region.options);
-    let (here, there) = (client(first)?, client(second)?);
+    let (mut here, mut there) = (client(first)?, client(second)?);
     let modes = Mode::ALL.map(|mode| (mode, group.patterns(mode)));
     let modes: Vec<_> = modes.iter().filter(|(_, patterns)| !patterns.is_empty()).collect();
     let listed: Vec<_> =
@@ -214,6 +243,9 @@ fn advice(first: &Region, second: &Region, group: &Settings) -> Result<String, S
     let example = modes.first().and_then(|(mode, patterns)| Some((*mode, patterns.first()?)));
     let (mode, key) = example
         .map_or((Mode::Shared, String::new()), |(mode, it)| (mode, it.replace('*', "hello")));
+    if let Some(db) = group.databases.iter().next().filter(|db| *db > 0 && mode != Mode::Shared) {
+        [here, there] = [here, there].map(|client| format!("{client} -n {db}"));
+    }
     let steps = match mode {
         Mode::Shared => format!("{here} set {key} world"),
         Mode::Invalidate | Mode::Local => format!("{there} set {key} world\n    {here} del {key}"),

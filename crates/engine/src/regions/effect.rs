@@ -1,10 +1,12 @@
 //! `REGION.APPLY key action payload`, the form in which changes of a key's state stand in the journal. Replicas, the AOF and
 //! slot moves replay it, and links pick this region's own deltas out of it.
 
+use std::borrow::Cow;
+
 use larder_commands::rules::Rules;
 use larder_commands::{Args, Command, CommandError, Context, Flags, Group, KeySpec, Outcome};
-use larder_regions::{Malformed, Mode, Stamp, State};
-use larder_store::View;
+use larder_regions::{Malformed, Mode, Stamp, State, name_of};
+use larder_store::{DbIndex, View};
 
 use super::shadow::KeyState;
 
@@ -25,6 +27,9 @@ pub const APPLY: Command = Command {
 pub enum Effect<'a> {
     /// The delta of a write in this region.
     Own(&'a State),
+    /// The same for a key outside database 0. Its action names the database, as in `own1`, because links begin to read anywhere in
+    /// the journal and so cannot follow its SELECTs.
+    OwnIn(DbIndex, &'a State),
     /// A state from another region, after screening.
     Received(&'a State),
     /// The tombstones up to this stamp were forgotten.
@@ -40,10 +45,13 @@ impl Effect<'_> {
             record(&[NAME.as_bytes(), key, action.as_bytes(), payload]);
         };
         match self {
-            Effect::Own(delta) => delta.encode_pieces(|piece| {
+            Effect::Own(delta) | Effect::OwnIn(DbIndex(0), delta) => delta.encode_pieces(|piece| {
                 debug_assert!(State::decode(piece).is_ok(), "replicas can replay {delta:?}");
                 request(OWN, piece);
             }),
+            Effect::OwnIn(DbIndex(db), delta) => {
+                delta.encode_pieces(|piece| request(&format!("{OWN}{db}"), piece));
+            }
             Effect::Received(state) => state.encode_pieces(|piece| request("received", piece)),
             Effect::Forget(settled) => request("forget", &settled.0.to_le_bytes()),
             Effect::Prune(settled, parts) => {
@@ -63,9 +71,18 @@ impl Effect<'_> {
         args.is(0, NAME)
     }
 
-    /// The key and the encoded delta, if a request from the journal is a write of this region.
-    pub fn own_delta(args: Args<'_>) -> Option<(&[u8], &[u8])> {
-        (args.is(0, NAME) && args.is(2, OWN)).then(|| (args.at(1), args.at(3)))
+    /// The key's name and the encoded delta, if a request from the journal is a write of this region.
+    pub fn own_delta(args: Args<'_>) -> Option<(Cow<'_, [u8]>, &[u8])> {
+        let db = args.is(0, NAME).then(|| own_database(args.at(2)))??;
+        Some((name_of(db, args.at(1)), args.at(3)))
+    }
+}
+
+/// The database of a write in this region; `None` for any other action.
+fn own_database(action: &[u8]) -> Option<u8> {
+    match action.strip_prefix(OWN.as_bytes())? {
+        [] => Some(0),
+        digits => u8::try_from(larder_base::number::parse_u64(digits)?).ok(),
     }
 }
 
@@ -82,14 +99,11 @@ fn replay(context: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandE
 }
 
 fn apply(keys: &mut View<'_>, key: &[u8], action: &[u8], payload: &[u8]) -> Result<(), Malformed> {
-    if let b"own" | b"received" = action {
+    let is_own = own_database(action).is_some();
+    if is_own || action == b"received" {
         let other = State::decode(payload)?;
         let mut state = KeyState::lock(keys, key, other.mode());
-        return if action == b"own" {
-            state.replay_own(other)
-        } else {
-            state.replay_received(other)
-        };
+        return if is_own { state.replay_own(other) } else { state.replay_received(other) };
     }
     let (words, []) = payload.as_chunks() else { return Err(Malformed) };
     let words: Vec<u64> = words.iter().copied().map(u64::from_le_bytes).collect();

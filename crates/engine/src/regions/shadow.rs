@@ -1,5 +1,6 @@
-//! The state of one key as it is stored. Its values are those in database 0, and the rest is a record of the same name in the
-//! shadow database: a string with the encoded state, or for a collection a hash with the head and a field for each cell.
+//! The state of one key as it is stored. Its values are those that clients see, and the rest is a record with the key's
+//! [name](larder_regions::name_of) in the shadow database: a string with the encoded state, or for a collection a hash with the
+//! head and a field for each cell.
 //!
 //! A shadow's deadline is the time at which it has something to collect, so the store counts the tombstones and finds them
 //! without reading other records. A value or member without a shadow is older than the region.
@@ -7,13 +8,14 @@
 //! Snapshots and slot moves carry the shadow database like any other. Its slot is locked after the key's slot, and nothing is
 //! locked under it. Reads never look there.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use larder_base::time::Millis;
 use larder_commands::hyperloglog;
 use larder_regions::link::Arrival;
 use larder_regions::{
-    Cell, Cells, Head, Kind, Malformed, Mode, Recall, Receipt, Received, Stamp, State,
+    Cell, Cells, Head, Kind, Malformed, Mode, Recall, Receipt, Received, Stamp, State, name_of,
 };
 use larder_store::{
     DbIndex, Deadline, EventClass, ExpiryMode, Hash, HashBuilder, Text, Value, View,
@@ -33,6 +35,8 @@ pub struct KeyState<'v, 'k> {
     keys: &'v mut View<'k>,
     shadow: View<'k>,
     key: &'v [u8],
+    /// The key of its shadow.
+    name: Cow<'v, [u8]>,
     mode: Mode,
     /// The expiry mode that `keys` gets back.
     expiry_mode: ExpiryMode,
@@ -44,10 +48,11 @@ impl<'v, 'k> KeyState<'v, 'k> {
         let mut shadow = keys.keyspace().view_none(keys.settings(), DbIndex::SHADOW, keys.now());
         shadow.set_expiry_mode(ExpiryMode::Keep);
         shadow.no_touch = true;
-        shadow.lock_key(key, keys.locate(key));
+        let name = name_of(keys.db().0, key);
+        shadow.lock_key(&name, keys.locate(&name));
         let expiry_mode = keys.expiry_mode();
         keys.set_expiry_mode(ExpiryMode::Keep);
-        KeyState { keys, shadow, key, mode, expiry_mode }
+        KeyState { keys, shadow, key, name, mode, expiry_mode }
     }
 
     /// The view with the key's value. It shows the value even if that is due.
@@ -79,12 +84,12 @@ impl<'v, 'k> KeyState<'v, 'k> {
 
     /// The head in the shadow, if there is one.
     pub fn stored_head(&mut self) -> Result<Option<Head>, Malformed> {
-        head_in(&mut self.shadow, self.key)
+        head_in(&mut self.shadow, &self.name)
     }
 
     /// One cell of the key with this head.
     pub fn cell(&mut self, head: &Head, name: &[u8]) -> Result<Cell, Malformed> {
-        let record = self.shadow.record(self.key);
+        let record = self.shadow.record(&self.name);
         let stored = match record.map(|record| (record.text_value(), record.get::<Hash>())) {
             Some((Some(text), _)) => text.with_bytes(State::decode)?.cells.remove(name),
             Some((_, Some(hash))) => hash.get(&field(name), Millis(0)).map(decode).transpose()?,
@@ -105,7 +110,7 @@ impl<'v, 'k> KeyState<'v, 'k> {
             return self.read_cells(head, [&b""[..]].into_iter());
         }
         let mut cells = Cells::new();
-        let stored = self.shadow.record(self.key).and_then(|record| record.get::<Hash>());
+        let stored = self.shadow.record(&self.name).and_then(|record| record.get::<Hash>());
         for (field, cell, _) in stored.into_iter().flat_map(Hash::entries) {
             if let Some(name) = field.to_vec().strip_prefix(&[CELL]) {
                 cells.insert(name.to_vec(), decode(cell)?);
@@ -154,12 +159,12 @@ impl<'v, 'k> KeyState<'v, 'k> {
         else {
             return Ok(None);
         };
-        let Some(stamp) = stamp(&head_in(&mut self.shadow, self.key)?.unwrap_or_default()) else {
+        let Some(stamp) = stamp(&head_in(&mut self.shadow, &self.name)?.unwrap_or_default()) else {
             return Ok(None);
         };
         let mut bytes = Vec::with_capacity(HEAD_BYTES_MAX + text.len());
         State::encode_string(&mut bytes, stamp, deadline, b"");
-        self.shadow.set_text(self.key, &bytes, Deadline::None, false);
+        self.shadow.set_text(&self.name, &bytes, Deadline::None, false);
         bytes.clear();
         text.with_bytes(|value| State::encode_string(&mut bytes, stamp, deadline, value));
         Ok(Some(bytes))
@@ -294,7 +299,7 @@ impl<'v, 'k> KeyState<'v, 'k> {
         const CELLS_MAX: usize = 1024;
         let floor = recall.answer(before, other);
         if floor.is_none()
-            || matches!(self.shadow.peek::<Hash>(self.key), Ok(Some(it)) if it.len() > CELLS_MAX)
+            || matches!(self.shadow.peek::<Hash>(&self.name), Ok(Some(it)) if it.len() > CELLS_MAX)
         {
             return Ok(floor);
         }
@@ -328,9 +333,9 @@ impl<'v, 'k> KeyState<'v, 'k> {
         let Some(head) = self.stored_head()? else { return Ok(false) };
         let has_value = head.kind != Kind::Invalidation && self.keys.contains(self.key);
         if !has_value && head.made <= settled {
-            return Ok(self.shadow.remove(self.key));
+            return Ok(self.shadow.remove(&self.name));
         }
-        let Ok(Some(mut hash)) = self.shadow.write_hash(self.key) else { return Ok(false) };
+        let Ok(Some(mut hash)) = self.shadow.write_hash(&self.name) else { return Ok(false) };
         let (mut fields, mut oldest) = (Vec::new(), (!has_value).then_some(head.made));
         for (field, cell, _) in hash.entries().filter(|(field, ..)| !field.is_empty()) {
             match decode(cell)? {
@@ -343,7 +348,7 @@ impl<'v, 'k> KeyState<'v, 'k> {
         let pause = i64::try_from(hash.len() / CELLS_PER_MS).unwrap_or(0);
         drop(hash);
         let next = oldest.map(|stamp| collectable(stamp).max(settled.time().saturating_add(pause)));
-        Ok(self.shadow.set_deadline(self.key, next))
+        Ok(self.shadow.set_deadline(&self.name, next))
     }
 
     /// The head and the cells that a merge of `other` can change. Cells that it replaces altogether are left out.
@@ -412,22 +417,22 @@ impl<'v, 'k> KeyState<'v, 'k> {
         if !head.kind.has_members() || head.floor > head.top {
             let mut text = Vec::with_capacity(64);
             state.encode(&mut text);
-            return self.shadow.set_text(key, &text, deadline(due), false);
+            return self.shadow.set_text(&self.name, &text, deadline(due), false);
         }
         let removed = state.cells.values().filter(|cell| !cell.is_live());
         let due = due.into_iter().chain(removed.map(|cell| collectable(cell.stamp))).min();
         let limits = &self.shadow.settings().thresholds;
-        if replaces || !matches!(self.shadow.peek::<Hash>(key), Ok(Some(_))) {
+        if replaces || !matches!(self.shadow.peek::<Hash>(&self.name), Ok(Some(_))) {
             // Packing all fields at once spares a search and a reallocation for each.
             let mut builder = HashBuilder::default();
             each_field(&state, |name, text| {
                 _ = builder.add(Text::Bytes(name), Text::Bytes(text), limits)
             });
             let Some(hash) = builder.finish() else { unreachable!("cells have distinct names") };
-            return self.shadow.put(key, Value::Hash(hash), deadline(due));
+            return self.shadow.put(&self.name, Value::Hash(hash), deadline(due));
         }
-        let old_due = self.shadow.deadline(key).flatten();
-        let Ok(mut hash) = self.shadow.write_or_create_hash(key) else {
+        let old_due = self.shadow.deadline(&self.name).flatten();
+        let Ok(mut hash) = self.shadow.write_or_create_hash(&self.name) else {
             unreachable!("the shadow was just seen to be a hash")
         };
         each_field(&state, |name, text| _ = hash.set(name, text, Millis(0), limits));
@@ -436,7 +441,7 @@ impl<'v, 'k> KeyState<'v, 'k> {
         }
         drop(hash);
         if old_due.is_none() && due.is_some() {
-            self.shadow.set_deadline(key, due);
+            self.shadow.set_deadline(&self.name, due);
         }
     }
 }

@@ -60,7 +60,9 @@ impl Hello {
         if me.name != *to {
             return refuse(format!("the server there is region '{}', not '{to}'", me.name));
         }
-        if (&theirs.prefixes, &theirs.former) != (&own.prefixes, &own.former) {
+        if !theirs.has_same_keys(own)
+            || (&theirs.former, theirs.former_databases) != (&own.former, own.former_databases)
+        {
             return refuse(format!(
                 "regions '{name}' and '{to}' have different prefixes: if no change is running then finish it with `larder geo change-prefixes`"
             ));

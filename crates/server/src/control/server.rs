@@ -188,16 +188,18 @@ pub(super) fn flush(
     }
     let server = call.runner.server;
     let has_first = all || call.session.db == DbIndex(0);
-    if has_first {
-        invalidations::check_flush(&server.node, call.in_exec)?;
-    }
+    let flushed: Vec<DbIndex> = match all {
+        true => (0..=u8::MAX).take(server.node.engine.keyspace.databases()).map(DbIndex).collect(),
+        false => vec![call.session.db],
+    };
+    flushed
+        .iter()
+        .try_for_each(|db| invalidations::check_flush(&server.node, *db, call.in_exec))?;
     // A replayed FLUSHALL would also drop the stamps of a region.
     let records_each = all && server.node.engine.regions.is_on();
     // As Redis with lazyfree-lazy-user-flush yes, the default of Valkey 8.
     let at_once = args.is(1, "SYNC");
-    let count = if all { server.node.engine.keyspace.databases() } else { 1 };
-    for number in 0..count {
-        let db = if all { DbIndex(u8::try_from(number).unwrap_or(0)) } else { call.session.db };
+    for &db in &flushed {
         call.runner.stats.dirty += databases::flush_unshared(server, db, call.runner.now, at_once);
         if records_each {
             record::record_request(server.node.engine.effect_log(), db, Args::new(&[b"FLUSHDB"]));
@@ -211,8 +213,8 @@ pub(super) fn flush(
     if !records_each {
         record::record_request(server.node.engine.effect_log(), call.session.db, args);
     }
-    if has_first {
-        invalidations::record_flush(server, call.runner.now);
+    for db in flushed.into_iter().filter(|_| server.node.engine.regions.is_on()) {
+        invalidations::record_flush(server, db, call.runner.now);
     }
     if all {
         // The old file must not bring back what was thrown away, nor one that is being written.
@@ -257,10 +259,11 @@ fn swapdb(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
         index.map(DbIndex).ok_or(CommandError::text("ERR DB index is out of range"))
     };
     let (a, b) = (index(a)?, index(b)?);
-    if a.min(b) == DbIndex(0) {
+    let linked = server.node.engine.regions.settings.linked_databases();
+    if let Some(DbIndex(db)) = [a, b].into_iter().find(|db| linked.contains(db.0)) {
         refuse_in_region(
             &server.node,
-            "SWAPDB with database 0",
+            &format!("SWAPDB with database {db}"),
             "its keys are tied to other regions",
         )?;
     }

@@ -93,7 +93,7 @@ impl<'f> Fetching<'f> {
             (request.uses_values(), request.is_merged(&self.server.node.engine));
         request.keys.iter().try_for_each(|Key { name, at, .. }| {
             let travels =
-                is_merged && self.server.node.engine.regions.settings.mode_of(name).is_some();
+                is_merged && self.server.node.engine.regions.settings.prefix_mode(name).is_some();
             self.key(db, name, *at, is_used || travels)
         })
     }

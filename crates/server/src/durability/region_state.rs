@@ -43,17 +43,26 @@ pub fn can_select(server: &Node, db: u8) -> bool {
 /// # Errors
 /// They are malformed, or this server cannot be a region.
 pub fn parse_settings(server: &Node, text: &[u8]) -> Result<Settings, String> {
-    check_room(server)?;
-    String::from_utf8_lossy(text).parse::<Settings>().map_err(|error| error.to_string())
+    let settings =
+        String::from_utf8_lossy(text).parse::<Settings>().map_err(|it| it.to_string())?;
+    check_room(server, &settings).map(|()| settings)
 }
 
-/// Checks that there is room for the shadow database.
+/// Checks that the server has the group's databases, and room for the shadow database.
 ///
 /// # Errors
-/// There is none.
-pub fn check_room(server: &Node) -> Result<(), String> {
-    let lacking = || "regions need 'databases' below 256".to_owned();
-    server.engine.keyspace.has_shadow().then_some(()).ok_or_else(lacking)
+/// One of them is missing.
+pub fn check_room(server: &Node, settings: &Settings) -> Result<(), String> {
+    let keyspace = &server.engine.keyspace;
+    if !keyspace.has_shadow() {
+        return Err("regions need 'databases' below 256".to_owned());
+    }
+    let last = settings.linked_databases().iter().last().filter(|_| settings.own().is_some());
+    last.filter(|db| usize::from(*db) >= keyspace.databases()).map_or(Ok(()), |db| {
+        Err(format!(
+            "the group of regions uses database {db}: raise 'databases' or 'cluster-databases'"
+        ))
+    })
 }
 
 /// Lets settings take effect. Only in the exclusive section, or while data is loading.

@@ -22,6 +22,9 @@ pub const REGION: &[Metric] = &[
     Metric::text("region_name", "The name of this server's region.", |s| {
         of_region(s, || Text(s.server.node.engine.regions.settings.own_name.clone()))
     }),
+    Metric::text("region_databases", "The databases whose keys travel between regions.", |s| {
+        of_region(s, || Text(s.server.node.engine.regions.settings.linked_databases().to_string()))
+    }),
     Metric::gauge(
         "region_confirmed",
         Flag,

@@ -96,7 +96,8 @@ fn is_foreign(server: &dyn RegionHost, loaded: &Settings, settings: &Settings) -
 
 /// A value without its stamps would pass for one from before the group, and the increments in it would be added once more.
 fn drop_travelling_keys(node: &Node, settings: &Settings) {
-    let count = drop_keys(node, |key| settings.mode_of(key).is_some());
+    let drop_in = |db| drop_keys(node, DbIndex(db), |key| settings.mode_at(db, key).is_some());
+    let count: usize = settings.linked_databases().iter().map(drop_in).sum();
     warning(&format!(
         "The data has no stamps of region '{}', so its {count} keys with the group's prefixes are left out. \
          The other regions send theirs; `larder cluster restore` writes a backup to all regions",
@@ -104,9 +105,9 @@ fn drop_travelling_keys(node: &Node, settings: &Settings) {
     ));
 }
 
-/// Deletes some keys of database 0 here and on the replicas, and returns their number. Only in the exclusive section.
-pub(super) fn drop_keys(node: &Node, is_chosen: impl Fn(&[u8]) -> bool) -> usize {
-    let (db, mut count, mut effect) = (DbIndex(0), 0, Vec::new());
+/// Deletes some keys of a database here and on the replicas, and returns their number. Only in the exclusive section.
+pub(super) fn drop_keys(node: &Node, db: DbIndex, is_chosen: impl Fn(&[u8]) -> bool) -> usize {
+    let (mut count, mut effect) = (0, Vec::new());
     for slot in (0..).map_while(Slot::new) {
         let keys = node.engine.keyspace.keys_in_slot(db, slot, usize::MAX);
         for key in keys.iter().filter(|key| is_chosen(key)) {

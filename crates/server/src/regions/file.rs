@@ -36,7 +36,8 @@ pub fn read(server: &dyn RegionHost) -> Result<Option<Saved>, String> {
         text => text.map_err(|error| format!("Cannot read {path}: {error}"))?,
     };
     let settings = Settings::from_file(&text).map_err(|error| error.to_string());
-    let settings = settings.and_then(|settings| check_room(server.node()).map(|()| settings));
+    let settings =
+        settings.and_then(|settings| check_room(server.node(), &settings).map(|()| settings));
     let settings = settings.map_err(|reason| format!("Cannot use {path}: {reason}"))?;
     let is_confirmed = lines_of(&text, &settings.own_name).all(|line| line == home(server.node()));
     *server.links().saved.lock() = text;

@@ -7,7 +7,7 @@ use larder_base::SlotSet;
 use larder_base::time::Millis;
 use larder_commands::CommandError;
 use larder_commands::cache::selection::{Selection, literal_prefix};
-use larder_regions::{Head, Invalidations, Marks, Mode, Selector, Slots};
+use larder_regions::{Head, Invalidations, Marks, Mode, Selector, Slots, has_name, name_of};
 use larder_store::DbIndex;
 
 use super::host::RegionHost;
@@ -29,7 +29,9 @@ fn travels(node: &Node, db: DbIndex, selection: Selection<'_>) -> bool {
         Selection::Tags(_) => Vec::new(),
     };
     let regions = &node.engine.regions;
-    db == DB && regions.is_on() && regions.settings.may_have(Mode::Invalidate, &start)
+    regions.is_on()
+        && regions.settings.databases.contains(db.0)
+        && regions.settings.may_have(Mode::Invalidate, &start)
 }
 
 /// Refuses an invalidation that could not reach the other regions.
@@ -45,13 +47,13 @@ pub fn check(node: &Node, db: DbIndex, selection: Selection<'_>) -> Result<(), C
     if is_full && regions.invalidations.read().len() >= SMALL_LOG { Err(NO_ROOM) } else { Ok(()) }
 }
 
-/// Refuses a flush of database 0 that could not reach the other regions.
+/// Refuses a flush of a database that could not reach the other regions.
 ///
 /// # Errors
 /// The client's reply.
-pub fn check_flush(node: &Node, is_nested: bool) -> Result<(), CommandError> {
+pub fn check_flush(node: &Node, db: DbIndex, is_nested: bool) -> Result<(), CommandError> {
     // Replicas take an entry of the log only outside a transaction.
-    match is_nested && travels(node, DB, Selection::Pattern(b"*")) {
+    match is_nested && travels(node, db, Selection::Pattern(b"*")) {
         true => Err(CommandError::text(
             "ERR A flush that reaches other regions cannot run in a transaction or a script. Send it by itself",
         )),
@@ -64,9 +66,12 @@ pub fn record(node: &Node, db: DbIndex, selection: Selection<'_>, slots: &SlotSe
     let regions = &node.engine.regions;
     let is_sent = travels(node, db, selection) && node.engine.journal.records_effects();
     let Some(own) = regions.settings.own().filter(|_| is_sent) else { return };
-    let selectors = match selection {
-        Selection::Pattern(pattern) => vec![Selector::Pattern(pattern.to_vec())],
-        Selection::Tags(tags) => tags.iter().map(|tag| Selector::Tag(tag.to_vec())).collect(),
+    let name = |bytes: &[u8]| has_name(db.0, bytes).then(|| name_of(db.0, bytes).into_owned());
+    let selectors: Vec<_> = match selection {
+        Selection::Pattern(pattern) => name(pattern).map(Selector::Pattern).into_iter().collect(),
+        Selection::Tags(tags) => {
+            tags.iter().filter_map(|tag| name(tag)).map(Selector::Tag).collect()
+        }
     };
     let (slots, mut entries) = (Slots::of_ranges(slots.ranges()), Invalidations::default());
     for selector in selectors {
@@ -76,11 +81,11 @@ pub fn record(node: &Node, db: DbIndex, selection: Selection<'_>, slots: &SlotSe
     add_to_log(node, entries);
 }
 
-/// Sends a flush of this node's part of database 0 to the other regions.
-pub fn record_flush(server: &dyn RegionHost, now: Millis) {
+/// Sends a flush of this node's part of a database to the other regions.
+pub fn record_flush(server: &dyn RegionHost, db: DbIndex, now: Millis) {
     let cluster = server.cluster();
     let slots = if cluster.is_on() { cluster.table().own_slots.clone() } else { SlotSet::all() };
-    record(server.node(), DB, Selection::Pattern(b"*"), &slots, now);
+    record(server.node(), db, Selection::Pattern(b"*"), &slots, now);
 }
 
 pub(super) fn add_to_log(node: &Node, entries: Invalidations) {

@@ -290,10 +290,10 @@ impl Link {
             let bytes = part.bytes().get(..wanted).unwrap_or(part.bytes());
             let read = progress.requests.take(bytes, |args, raw| {
                 progress.parsed = progress.parsed.plus(raw.len() as u64);
-                if let Some((key, delta)) = Effect::own_delta(args) {
+                if let Some((name, delta)) = Effect::own_delta(args) {
                     // A slot move can bring a delta from before a change of prefixes.
-                    if self.server.engine().regions.settings.received_mode_of(key).is_some() {
-                        session.sender.change(key, delta, out);
+                    if self.server.engine().regions.settings.received_mode_of(&name).is_some() {
+                        session.sender.change(&name, delta, out);
                     }
                 } else if args.is(0, region_state::RECORD)
                     && let Ok(update) = MarksUpdate::decode(args.at(2))

@@ -18,6 +18,7 @@ use larder_protocol::encode::encode_command;
 use larder_regions::link::{Arrival, Ledger, LinkError, Node};
 use larder_regions::{
     Head, Invalidations, Malformed, Mark, Marks, Mode, Received, SlotMap, Slots, Stamp, State,
+    key_of,
 };
 use larder_store::{DbIndex, ExpiryMode, View};
 use parking_lot::MutexGuard;
@@ -105,8 +106,9 @@ impl<'s> Primary<'s> {
     pub fn collect(&mut self, slot: u16) -> Result<(), LinkError> {
         let settled = self.server.engine().regions.mark(slot).settled;
         let due = self.tombstones(slot, settled.time());
-        due.iter().try_for_each(|key| {
-            self.change(key, |keys, record| {
+        due.iter().try_for_each(|name| {
+            let (db, key) = self.place(name);
+            self.change(db, key, |keys, record| {
                 if KeyState::lock(keys, key, Mode::Shared).forget(settled)? {
                     record(Effect::Forget(settled));
                 }
@@ -115,7 +117,17 @@ impl<'s> Primary<'s> {
         })
     }
 
-    /// The keys of a slot whose tombstones can be collected once this time has settled.
+    /// The database and the key of a name. A tombstone can outlast its database, and is then still found by its name in database 0.
+    fn place<'n>(&self, name: &'n [u8]) -> (DbIndex, &'n [u8]) {
+        match key_of(name) {
+            (db, key) if usize::from(db) < self.server.engine().keyspace.databases() => {
+                (DbIndex(db), key)
+            }
+            _ => (DB, name),
+        }
+    }
+
+    /// The names in a slot whose tombstones can be collected once this time has settled.
     pub fn tombstones(&self, slot: u16, until: Millis) -> Vec<Vec<u8>> {
         let (keyspace, settings) = (&self.server.engine().keyspace, &self.server.engine().settings);
         keyspace.view_slots(settings, DbIndex::SHADOW, &[slot], now()).keys_due_by(slot, until)
@@ -149,7 +161,7 @@ impl<'s> Primary<'s> {
             if !self.eviction(&key).as_ref().is_some_and(is_covered) {
                 continue;
             }
-            self.change(&key, |keys, record| {
+            self.change(DB, &key, |keys, record| {
                 let mut state = KeyState::lock(keys, &key, Mode::Shared);
                 if let Some(head) = state.eviction()?.filter(is_covered)
                     && state.forget(head.made)?
@@ -202,14 +214,15 @@ impl<'s> Primary<'s> {
     /// Runs `work` on a locked key, journals the effects that it records, and notifies the key's clients.
     fn change<R>(
         &mut self,
+        db: DbIndex,
         key: &[u8],
         work: impl FnOnce(&mut View<'_>, &mut dyn FnMut(Effect<'_>)) -> Result<R, Malformed>,
     ) -> Result<R, LinkError> {
         let (server, at) = (self.server, self.server.engine().keyspace.locate(key));
-        let fetched = self.fetch(key)?;
+        let fetched = self.fetch(db, key)?;
         let mut state = self.enter(at.slot)?;
         let (moment, mut ready) = (now(), Vec::new());
-        let mut keys = server.engine().keyspace.view_none(&server.engine().settings, DB, moment);
+        let mut keys = server.engine().keyspace.view_none(&server.engine().settings, db, moment);
         keys.lock_key(key, at);
         let lent = keys.lend(fetched.iter().map(|_| key)).map_err(unreadable)?;
         let effects = &mut self.effects;
@@ -219,7 +232,7 @@ impl<'s> Primary<'s> {
         keys.give_back(lent);
         if !effects.is_empty() {
             server.cluster().note_write();
-            server.engine().effect_log().append_for_key(DB, key, effects);
+            server.engine().effect_log().append_for_key(db, key, effects);
             keys.tally.dirty = keys.tally.dirty.max(1);
             effects.clear();
             effects.shrink_to(64 << 10);
@@ -233,33 +246,40 @@ impl<'s> Primary<'s> {
     }
 
     /// Reads the value of a key from the storage tier, before any lock is taken.
-    fn fetch(&self, key: &[u8]) -> Result<Option<larder_tier::Claim>, LinkError> {
+    fn fetch(&self, db: DbIndex, key: &[u8]) -> Result<Option<larder_tier::Claim>, LinkError> {
         self.server
             .tier()
-            .fetch_and_wait(&self.server.engine().keyspace, [(DB, key)])
+            .fetch_and_wait(&self.server.engine().keyspace, [(db, key)])
             .map_err(unreadable)
     }
 
     /// Deletes the chosen ones among the `invalidate` keys of a slot, here only.
     fn drop_cached(
         &mut self,
-        slot: Slot,
+        (db, slot): (DbIndex, Slot),
         is_chosen: impl Fn(&[u8]) -> bool,
     ) -> Result<(), LinkError> {
-        let keys = self.server.engine().keyspace.keys_in_slot(DB, slot, usize::MAX);
-        keys.iter().filter(|key| is_chosen(key)).try_for_each(|key| self.delete_cached(key))
+        let keys = self.server.engine().keyspace.keys_in_slot(db, slot, usize::MAX);
+        keys.iter().filter(|key| is_chosen(key)).try_for_each(|key| self.delete_cached(db, key))
+    }
+
+    /// Each of these slots in each database of the group.
+    fn parts(&self, slots: &Slots) -> Vec<(DbIndex, Slot)> {
+        let databases = self.server.engine().regions.settings.linked_databases();
+        let slots = || slots.ranges().flatten().filter_map(Slot::new);
+        databases.iter().flat_map(|db| slots().map(move |slot| (DbIndex(db), slot))).collect()
     }
 
     /// Whether `key-groups` keeps a key.
-    fn is_kept(&self) -> impl Fn(&[u8]) -> bool + use<'s> {
+    fn is_kept(&self) -> impl Fn(DbIndex, &[u8]) -> bool + use<'s> {
         let kept = &self.server.engine().settings.kept;
-        move |key| kept.as_ref().is_some_and(|kept| kept.has(0, key))
+        move |db, key| kept.as_ref().is_some_and(|kept| kept.has(db.0, key))
     }
 
     /// Merges a state from another region by means of `merge`, once there is room for it.
     fn take_in(
         &mut self,
-        key: &[u8],
+        name: &[u8],
         new: State,
         merge: impl FnOnce(
             &mut KeyState<'_, '_>,
@@ -267,34 +287,34 @@ impl<'s> Primary<'s> {
             &mut Recorder<'_>,
         ) -> Result<Received, Malformed>,
     ) -> Result<Received, LinkError> {
-        let engine = self.server.engine();
+        let (engine, (db, key)) = (self.server.engine(), self.place(name));
         while self.server.node().must_wait_for_budget() && is_serving(self.server) {
             std::thread::sleep(Duration::from_millis(1));
         }
         if self.server.node().is_out_of_memory() && new.has_value() {
             self.make_room(key)?;
         }
-        self.change(key, |keys, record| {
+        self.change(db, key, |keys, record| {
             let received = merge(&mut KeyState::lock(keys, key, new.mode()), new, record)?;
             if received.changed && engine.restrictions.has(Restriction::ImportGuard) {
-                engine.import_guards.note_write(DB, Some(key));
+                engine.import_guards.note_write(db, Some(key));
             }
             Ok(received)
         })
     }
 
     /// Deletes a key here only, if it has an `invalidate` prefix.
-    fn delete_cached(&mut self, key: &[u8]) -> Result<(), LinkError> {
+    fn delete_cached(&mut self, db: DbIndex, key: &[u8]) -> Result<(), LinkError> {
         let engine = self.server.engine();
-        if engine.regions.settings.received_mode_of(key) != Some(Mode::Invalidate) {
+        if !engine.regions.settings.is_cached(db.0, key) {
             return Ok(());
         }
         encode_command(&mut self.effects, &[&b"UNLINK"[..], key]);
-        self.change(key, |keys, _| {
+        self.change(db, key, |keys, _| {
             keys.set_expiry_mode(ExpiryMode::Keep);
             keys.delete(key);
             if engine.restrictions.has(Restriction::ImportGuard) {
-                engine.import_guards.note_write(DB, Some(key));
+                engine.import_guards.note_write(db, Some(key));
             }
             Ok(())
         })
@@ -347,18 +367,19 @@ impl Node for Primary<'_> {
         keys
     }
 
-    fn state(&mut self, key: &[u8]) -> State {
+    fn state(&mut self, name: &[u8]) -> State {
+        let (db, key) = self.place(name);
         let (server, at) = (self.server, self.server.engine().keyspace.locate(key));
-        let _fetched = match self.fetch(key) {
+        let _fetched = match self.fetch(db, key) {
             Ok(fetched) => fetched,
             Err(error) => {
                 self.damaged = Some(error);
                 return State::default();
             }
         };
-        let mut keys = server.engine().keyspace.view_none(&server.engine().settings, DB, Millis(0));
+        let mut keys = server.engine().keyspace.view_none(&server.engine().settings, db, Millis(0));
         keys.lock_key(key, at);
-        let mode = server.engine().regions.settings.mode_of(key).unwrap_or(Mode::Invalidate);
+        let mode = server.engine().regions.settings.mode_of(name).unwrap_or(Mode::Invalidate);
         let state = KeyState::lock(&mut keys, key, mode).read();
         if let Some(reason) = keys.take_unreadable() {
             self.damaged = Some(unreadable(reason));
@@ -387,7 +408,7 @@ impl Node for Primary<'_> {
         if !self.server.engine().regions.is_shared(DB, key) {
             return Ok(false);
         }
-        self.change(key, |keys, record| {
+        self.change(DB, key, |keys, record| {
             let is_changed = KeyState::lock(keys, key, Mode::Shared).prune(settled, parts)?;
             if is_changed {
                 record(Effect::Prune(settled, parts));
@@ -424,18 +445,20 @@ impl Node for Primary<'_> {
 
     fn drop_newly_invalidated(&mut self, slots: &Slots) -> Result<(), LinkError> {
         let (settings, is_kept) = (&*self.server.engine().regions.settings, self.is_kept());
-        slots.ranges().flatten().filter_map(Slot::new).try_for_each(|slot| {
-            self.drop_cached(slot, |key| settings.starts_to_invalidate(key) && !is_kept(key))
+        self.parts(slots).into_iter().try_for_each(|(db, slot)| {
+            self.drop_cached((db, slot), |key| {
+                settings.starts_to_invalidate(db.0, key) && !is_kept(db, key)
+            })
         })
     }
 
     fn recover(&mut self, slots: &Slots, settled: &SlotMap<Stamp>) -> Result<(), LinkError> {
         let (server, is_kept) = (self.server, self.is_kept());
-        for slot in slots.ranges().flatten().filter_map(Slot::new) {
+        for (db, slot) in self.parts(slots) {
             // Kept keys from old files may have been deleted since. Those of a slot that has only just begun are in use, and
             // each further region may repair that slot once more.
             let is_old = server.engine().regions.mark(slot.get()).has_advanced();
-            self.drop_cached(slot, |key| is_old || !is_kept(key))?;
+            self.drop_cached((db, slot), |key| is_old || !is_kept(db, key))?;
         }
         let Some(first) = slots.ranges().flatten().next() else { return Ok(()) };
         let _applier_state = self.enter(first)?;

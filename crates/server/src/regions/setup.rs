@@ -66,7 +66,7 @@ pub fn configure(server: &dyn RegionHost, text: &[u8], join: Option<Join>) -> Re
                 own.name
             ));
         }
-        (Some(_), Some(_)) if old.prefixes != settings.prefixes => {
+        (Some(_), Some(_)) if !old.has_same_keys(&settings) => {
             old.check_same_shared_keys(&settings.prefixes).map_err(|error| error.to_string())?;
             if !settings.is_changing() {
                 return Err(
@@ -77,14 +77,16 @@ pub fn configure(server: &dyn RegionHost, text: &[u8], join: Option<Join>) -> Re
         (None, Some(_)) => check_fitness(server, &settings, join)?,
         (Some(_), _) | (None, None) => {}
     }
+    check_sharded(server, &settings)?;
     file::write(server, Some(&settings))?;
     if settings.own().is_some() {
         keep_history(server);
     }
     let join = join.filter(|_| old.own().is_none() && settings.own().is_some());
     if join == Some(Join::Drop) {
-        let count =
-            claim::drop_keys(server.node(), |key| settings.mode_of(key) == Some(Mode::Shared));
+        let count = claim::drop_keys(server.node(), DbIndex(0), |key| {
+            settings.mode_of(key) == Some(Mode::Shared)
+        });
         databases::tell_some_changed(server.engine());
         notice(&format!("Dropped {count} shared keys to join a group of regions"));
     }
@@ -115,6 +117,16 @@ fn confirm(server: &dyn RegionHost) {
     file::save(server);
 }
 
+/// Links and tombstones follow the slots of the keys, and an unsharded database does not. A closed one may be about to become so.
+fn check_sharded(server: &dyn RegionHost, settings: &Settings) -> Result<(), String> {
+    let (unsharded, closed) =
+        (server.engine().keyspace.unsharded(), *server.cluster().closed_databases.lock());
+    let mut linked = settings.linked_databases().iter().filter(|_| settings.own().is_some());
+    linked.find(|db| unsharded.contains(*db) || closed.contains(*db)).map_or(Ok(()), |db| {
+        Err(format!("database {db} is unsharded or changing its kind, so its keys cannot travel between regions"))
+    })
+}
+
 fn check_fitness(
     server: &dyn RegionHost,
     settings: &Settings,
@@ -126,9 +138,6 @@ fn check_fitness(
             let (host, port) = (replica.host(&state), state.port);
             return Err(format!("the replica {host}:{port} is not Larder, which regions need"));
         }
-    }
-    if !server.engine().keyspace.unsharded().is_empty() {
-        return Err("a cluster with unsharded databases cannot be a region".to_owned());
     }
     let table = server.cluster().table();
     let is_moving = !table.migrating.is_empty() || !table.importing.is_empty();

@@ -34,7 +34,7 @@ pub fn tick(server: &Server) {
             DbIndex(0),
             Args::new(&[b"FLUSHDB"]),
         );
-        invalidations::record_flush(server, now());
+        invalidations::record_flush(server, DbIndex(0), now());
         if let Some(state) = states.last_mut() {
             state.stats.dirty += keys;
         }

@@ -1,14 +1,15 @@
-//! A region that joins a running group with the keys that it holds: what it will drop and merge, and the operator's choice. The
+//! A region that joins a group with the keys that it holds: what it will drop and merge, and the operator's choice. The
 //! servers do both by themselves, so the region's applications need not stop.
 
 use larder_config::key_groups;
 use larder_regions::{Mode, Settings};
 use larder_remote::Connection;
 
-use super::{Found, Operation};
+use super::prefixes::distrusts_all;
+use super::{Databases, Found, Operation};
 use crate::backup::counted;
 use crate::operation::Failure;
-use crate::regions::{Primary, scan};
+use crate::regions::{Primary, in_databases, scan};
 use crate::restore::values::shown;
 use crate::{Address, kept, replies};
 
@@ -21,13 +22,24 @@ pub enum SharedKeys {
     Drop,
 }
 
+/// What becomes of the `invalidate` keys of the other regions, which the deletions in a joining region have not reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CachesElsewhere {
+    /// All regions drop them.
+    Drop,
+    /// They stay, because the applications of the joining region have changed nothing.
+    Keep,
+}
+
 /// The operator's choices for a join.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Joining {
     /// It is needed if the region holds shared keys.
     pub shared: Option<SharedKeys>,
-    /// All regions drop their `invalidate` keys, because the deletions in the joining region have not reached them.
-    pub drops_everywhere: bool,
+    /// It is needed if the other regions hold `invalidate` keys.
+    pub elsewhere: Option<CachesElsewhere>,
+    /// It is needed if keys with the group's prefixes lie in other databases.
+    pub databases: Databases,
 }
 
 /// What a plan does to the keys of one region.
@@ -39,15 +51,52 @@ pub(super) struct KeyPlan {
     pub text: String,
     /// The number of keys that it deletes.
     pub dropped: u64,
+    /// The `invalidate` keys among them that have no TTL.
+    lasting: Option<Lasting>,
+}
+
+/// Keys without a TTL, which may be data instead of cached copies.
+struct Lasting {
+    count: u64,
+    /// The printable name of one.
+    example: String,
+}
+
+impl KeyPlan {
+    /// Adds the dropping of `invalidate` keys. `which` describes them.
+    pub fn drop_cached(&mut self, census: Census, which: &str) {
+        self.text += &census.clause(which);
+        self.dropped += census.cached;
+        if let Some(Lasting { count, example }) = census.lasting {
+            self.lasting.get_or_insert(Lasting { count: 0, example }).count += count;
+        }
+    }
+
+    /// Refuses to drop keys without a TTL, unless the operator has accepted that.
+    pub fn require_consent(&self, region: &str, accepts_loss: bool) -> Result<(), Failure> {
+        let Some(Lasting { count, example }) = self.lasting.as_ref().filter(|_| !accepts_loss)
+        else {
+            return Ok(());
+        };
+        Err(Failure::new(format!(
+            "The plan drops {} without a TTL in {region}, such as '{example}'. Such keys may be the only copy of their data.",
+            counted(*count, "key")
+        ))
+        .advise(
+            "If they are cached copies, add --accept-loss. Otherwise keep them with a key group, or give them a --local prefix.",
+        ))
+    }
 }
 
 /// The keys of a region that a plan concerns.
 #[derive(Default)]
 pub(super) struct Census {
     /// The `invalidate` keys that are to be dropped.
-    pub cached: u64,
+    cached: u64,
+    /// Those of them without a TTL.
+    lasting: Option<Lasting>,
     /// Those that stay because `key-groups` keeps them.
-    pub kept: u64,
+    kept: u64,
     shared: u64,
     /// The type and name of a list or stream among the keys to be dropped.
     queue: Option<(String, String)>,
@@ -55,7 +104,7 @@ pub(super) struct Census {
 
 impl Census {
     /// The clause on the `invalidate` keys. `which` describes them.
-    pub fn clause(&self, which: &str) -> String {
+    fn clause(&self, which: &str) -> String {
         let spared = match self.kept {
             0 => String::new(),
             kept => format!(", and spare {}", counted(kept, "kept key")),
@@ -64,6 +113,23 @@ impl Census {
             format!(", among them the {kind} '{key}', which may be a job queue")
         });
         format!("; drop its {which} ({} now{queue}){spared}", self.cached)
+    }
+
+    /// Adds `invalidate` keys of the selected database that are to be dropped.
+    fn add(&mut self, node: &mut Connection, keys: &[&[u8]]) -> Result<(), Failure> {
+        self.cached += keys.len() as u64;
+        if self.queue.is_none() {
+            self.queue = find_queue(node, keys)?;
+        }
+        let asks: Vec<_> = keys.iter().map(|key| vec![b"PTTL".as_slice(), key]).collect();
+        for (reply, key) in node.pipeline(&asks)?.into_iter().zip(keys) {
+            if node.checked(reply)?.as_integer() == Some(-1) {
+                self.lasting
+                    .get_or_insert_with(|| Lasting { count: 0, example: shown(key) })
+                    .count += 1;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -84,6 +150,65 @@ impl Operation<'_> {
             warnings.extend(self.plan_join(group, region, joining)?);
         }
         Ok(warnings)
+    }
+
+    /// Each region that was not joining and has `invalidate` keys, with their number in words.
+    fn caches_elsewhere(
+        &mut self,
+        group: &Settings,
+        found: &[Found],
+    ) -> Result<Vec<String>, Failure> {
+        let mut holders = Vec::new();
+        if group.may_have(Mode::Invalidate, b"") && !distrusts_all(group) {
+            for region in found {
+                let count = self.count_keys(region.members(), group, &|_, _| true)?.cached;
+                holders.extend(
+                    (count > 0).then(|| format!("{} in {}", counted(count, "key"), region.name)),
+                );
+            }
+        }
+        Ok(holders)
+    }
+
+    /// Refuses a join that could leave stale keys in the other regions. Only the operator knows whether the joining one has served.
+    pub(super) fn require_no_caches_elsewhere(
+        &mut self,
+        group: &Settings,
+        found: &[Found],
+    ) -> Result<(), Failure> {
+        let holders = self.caches_elsewhere(group, found)?.join(" and ");
+        if holders.is_empty() {
+            return Ok(());
+        }
+        let joining: Vec<&str> =
+            found.iter().filter(|it| it.is_joining()).map(|it| &*it.name).collect();
+        let joining = joining.join(" and ");
+        Err(Failure::new(format!(
+            "The deletions in {joining} have not reached the other regions, so {holders} with an invalidate prefix may be stale."
+        ))
+        .advise(format!(
+            "Add --drop-everywhere to drop those keys, so that the caches fill again. If no application in {joining} has changed your \
+             data while it was not linked, add --keep-elsewhere instead."
+        )))
+    }
+
+    /// Drops the keys that the other regions have cached between a plan that found none and the start of the links.
+    pub(super) fn drop_late_keys(
+        &mut self,
+        seed: &Address,
+        group: &Settings,
+        found: &[Found],
+    ) -> Result<(), Failure> {
+        if self.caches_elsewhere(group, found)?.is_empty() {
+            return Ok(());
+        }
+        self.operator.note("Keys were cached before the links were up, and may be stale.");
+        let (group, found) = self.find_members(seed, &[])?;
+        let joining = Joining { elsewhere: Some(CachesElsewhere::Drop), ..Joining::default() };
+        self.join(Some(seed), group, found, joining).map(drop).map_err(|failure| {
+            let advice = format!("{} Repeat the command with --drop-everywhere.", failure.advice());
+            failure.advise(advice)
+        })
     }
 
     /// The value of `key-groups` on a primary; `None` if the user may not read it.
@@ -119,33 +244,29 @@ impl Operation<'_> {
     ) -> Result<Vec<String>, Failure> {
         let (name, mut warnings) = (&region.name, Vec::new());
         let primaries = || region.primaries.iter().filter(|it| it.is_joining());
-        let census = self.count_keys(primaries(), group, &|_| true)?;
-        let mut plan = KeyPlan { join: Some(SharedKeys::Merge), ..KeyPlan::default() };
+        let census = self.count_keys(primaries(), group, &|_, _| true)?;
+        let (mut plan, shared) =
+            (KeyPlan { join: Some(SharedKeys::Merge), ..KeyPlan::default() }, census.shared);
         if !group.patterns(Mode::Invalidate).is_empty() {
-            plan.text = census.clause("keys with an invalidate prefix");
-            plan.dropped = census.cached;
+            plan.drop_cached(census, "keys with an invalidate prefix");
             warnings.push(format!(
                 "The invalidate keys of {name} may have missed invalidations, so {name} drops them. Local and kept keys stay."
             ));
-            warnings.extend((!joining.drops_everywhere).then(|| format!(
-                "The other regions keep their keys, although the deletions that {name} has made while it was not linked have not reached them. \
-                 If its applications have changed data meanwhile, add --drop-everywhere."
-            )));
         }
         warnings.extend((!group.patterns(Mode::Shared).is_empty()).then(|| format!(
             "Shared keys that {name} has deleted while it was not linked, such as the sessions of users who logged out, come back from the group."
         )));
         match joining.shared {
             _ if group.patterns(Mode::Shared).is_empty() => {}
-            None if census.shared > 0 => return Err(undecided(name, census.shared)),
+            None if shared > 0 => return Err(undecided(name, shared)),
             Some(SharedKeys::Drop) => {
-                plan.text += &format!("; drop its shared keys ({} now)", census.shared);
-                (plan.join, plan.dropped) = (Some(SharedKeys::Drop), plan.dropped + census.shared);
+                plan.text += &format!("; drop its shared keys ({} now)", shared);
+                (plan.join, plan.dropped) = (Some(SharedKeys::Drop), plan.dropped + shared);
             }
             // Keys that arrive while the operator reads the plan are kept, since nobody has agreed to lose them.
             None | Some(SharedKeys::Merge) => {
-                plan.text += &format!("; merge its shared keys ({} now)", census.shared);
-                if census.shared > 0 {
+                plan.text += &format!("; merge its shared keys ({} now)", shared);
+                if shared > 0 {
                     for Primary { address, .. } in primaries() {
                         require_mergeable(self.pool.connection(address)?, group)?;
                     }
@@ -193,37 +314,41 @@ impl Operation<'_> {
         &mut self,
         primaries: impl Iterator<Item = &'p Primary>,
         group: &Settings,
-        is_chosen: &dyn Fn(&[u8]) -> bool,
+        is_chosen: &dyn Fn(u8, &[u8]) -> bool,
     ) -> Result<Census, Failure> {
         let mut census = Census::default();
         for Primary { address, info, .. } in primaries {
             // A user who may not read the option gets a plan that counts the kept keys as dropped.
             let rules = self.key_groups(address).as_deref().and_then(kept::rules);
             let mut seen = 0;
-            scan(self.pool.connection(address)?, |connection, keys| {
-                let mut dropped = Vec::new();
-                for key in keys {
-                    match group.mode_of(key) {
-                        Some(Mode::Shared) => census.shared += 1,
-                        Some(Mode::Local) | None => {}
-                        Some(Mode::Invalidate) if !is_chosen(key) => {}
-                        Some(Mode::Invalidate) => {
-                            match rules.as_ref().is_some_and(|it| it.has(0, key)) {
-                                true => census.kept += 1,
-                                false => dropped.push(*key),
+            in_databases(
+                self.pool.connection(address)?,
+                group.linked_databases(),
+                |connection, db| {
+                    scan(connection, |connection, keys| {
+                        let mut dropped = Vec::new();
+                        for key in keys {
+                            match group.mode_at(db, key) {
+                                Some(Mode::Shared) => census.shared += 1,
+                                Some(Mode::Local) | None => {}
+                                Some(Mode::Invalidate) if !is_chosen(db, key) => {}
+                                Some(Mode::Invalidate)
+                                    if rules.as_ref().is_some_and(|it| it.has(db, key)) =>
+                                {
+                                    census.kept += 1
+                                }
+                                Some(Mode::Invalidate) => dropped.push(*key),
                             }
                         }
-                    }
-                }
-                census.cached += dropped.len() as u64;
-                if census.queue.is_none() {
-                    census.queue = find_queue(connection, &dropped)?;
-                }
-                seen += keys.len();
-                self.operator
-                    .progress(&format!("Read {seen} of {} keys of {address}.", info.keys()));
-                Ok::<(), Failure>(())
-            })?;
+                        seen += keys.len();
+                        self.operator.progress(&format!(
+                            "Read {seen} of {} keys of {address}.",
+                            info.keys()
+                        ));
+                        census.add(connection, &dropped)
+                    })
+                },
+            )?;
         }
         Ok(census)
     }
@@ -231,7 +356,7 @@ impl Operation<'_> {
 
 fn undecided(name: &str, count: u64) -> Failure {
     Failure::new(format!("Region {name} holds {}.", counted(count, "shared key"))).advise(
-        "Give `larder geo add-region` or `larder geo refresh` one of two flags. --merge-shared adds the keys that the group lacks to all \
+        "Add one of two flags. --merge-shared adds the keys that the group lacks to all \
          regions. --drop-shared deletes them. Either way the region gets the group's keys, and its applications can keep running.",
     )
 }

@@ -3,12 +3,13 @@
 
 use larder_regions::{Mode, Prefix, Settings};
 
-use super::{Found, Operation, all_settings, checked, newest_epoch, next_epoch};
+use super::{Databases, Found, Operation, all_settings, checked, newest_epoch, next_epoch};
 use crate::Address;
 use crate::operation::{Failure, Outcome};
 
 impl Operation<'_> {
     /// Gives the group of the server at `seed` these prefixes, and takes the `removed` ones away. It keeps the others.
+    /// The databases change in the same way.
     ///
     /// # Errors
     /// A region is unreachable or too old, or a key would become or cease to be shared.
@@ -17,6 +18,7 @@ impl Operation<'_> {
         seed: &Address,
         mut set: Vec<Prefix>,
         removed: &[Vec<u8>],
+        databases: Databases,
     ) -> Result<Outcome, Failure> {
         let (mut group, mut found) = self.find_members(seed, &[])?;
         if let Some(Found { name, .. }) = found.iter().find(|it| it.is_joining()) {
@@ -42,20 +44,24 @@ impl Operation<'_> {
         })?;
         // A primary can have missed a whole change, for example as a replica that was promoted later.
         let behind =
-            all_settings(&found).find(|it| it.own().is_some() && it.prefixes != group.prefixes);
+            all_settings(&found).find(|it| it.own().is_some() && !it.has_same_keys(&group));
+        let mut wanted = databases.applied_to(Settings { prefixes: wanted, ..group.clone() });
+        let is_other = !wanted.has_same_keys(&group);
         let former = match behind {
-            _ if wanted != group.prefixes && (group.is_changing() || behind.is_some()) => {
-                return Err(Failure::new("An earlier change of the prefixes is unfinished.")
-                    .advise(
-                        "Complete it first: run `larder geo change-prefixes` without prefixes.",
-                    ));
-            }
-            _ if wanted != group.prefixes => Some(group.prefixes.clone()),
-            behind => behind.filter(|_| !group.is_changing()).map(|it| it.prefixes.clone()),
+            _ if is_other && (group.is_changing() || behind.is_some()) => return Err(unfinished()),
+            _ if is_other => Some(&group),
+            behind => behind.filter(|_| !group.is_changing()),
         };
         if let Some(former) = former {
-            let epoch = next_epoch(newest_epoch(&found));
-            group = checked(Settings { prefixes: wanted, former, epoch, ..group })?;
+            wanted.former.clone_from(&former.prefixes);
+            wanted.former_databases = Some(former.databases).filter(|it| *it != wanted.databases);
+        }
+        if wanted != group {
+            group = checked(Settings { epoch: next_epoch(newest_epoch(&found)), ..wanted })?;
+        }
+        self.check_fit(&group, &found)?;
+        if is_other {
+            self.require_no_strays(&group, &found)?;
         }
         self.plan_change(&group, &mut found)?;
         let outcome = self.apply(&group, &found, Vec::new())?;
@@ -63,12 +69,15 @@ impl Operation<'_> {
     }
 
     /// Makes the settings say that no key was an `invalidate` key so far. All regions then drop them, as after such a change.
-    pub(super) fn distrust_all(group: &mut Settings, found: &[Found]) -> Result<(), Failure> {
-        let is_distrusted = |row: &Prefix| row.1 != Mode::Invalidate;
-        if group.is_changing() && group.former.iter().all(is_distrusted) {
+    pub(super) fn distrust_all(
+        group: &mut Settings,
+        found: &[Found],
+        was_changing: bool,
+    ) -> Result<(), Failure> {
+        if distrusts_all(group) {
             return Ok(());
         }
-        if group.is_changing() {
+        if was_changing {
             return Err(Failure::new(
                 "--drop-everywhere cannot run during a change of the prefixes.",
             )
@@ -95,11 +104,10 @@ impl Operation<'_> {
         if !group.starts_to_invalidate_any() || group.members.len() < 2 {
             return Ok(());
         }
-        for region in found.iter_mut().filter(|it| !it.is_joining()) {
-            let is_chosen = |key: &[u8]| group.starts_to_invalidate(key);
-            let census = self.count_keys(region.primaries.iter(), group, &is_chosen)?;
-            region.keys.text = census.clause("keys that may have missed an invalidation");
-            region.keys.dropped = census.cached;
+        for region in found.iter_mut().filter(|it| it.members().next().is_some()) {
+            let is_chosen = |db, key: &[u8]| group.starts_to_invalidate(db, key);
+            let census = self.count_keys(region.members(), group, &is_chosen)?;
+            region.keys.drop_cached(census, "keys that may have missed an invalidation");
         }
         Ok(())
     }
@@ -116,7 +124,7 @@ impl Operation<'_> {
             found.iter().filter(|it| group.member(&it.name).is_some())
         {
             let own_name = name.clone();
-            let settings = Settings { own_name, epoch, former: Vec::new(), ..group.clone() };
+            let settings = Settings { own_name, epoch, ..group.completed() };
             for primary in primaries {
                 self.pool
                     .call(&primary.address, &["REGION", "CONFIGURE", &settings.to_string()])?;
@@ -125,4 +133,18 @@ impl Operation<'_> {
         }
         Ok(())
     }
+}
+
+fn is_distrusted(row: &Prefix) -> bool {
+    row.1 != Mode::Invalidate
+}
+
+/// Whether the change that is under way drops all `invalidate` keys.
+pub(super) fn distrusts_all(group: &Settings) -> bool {
+    group.is_changing() && group.former.iter().all(is_distrusted)
+}
+
+pub(super) fn unfinished() -> Failure {
+    Failure::new("An earlier change of the prefixes is unfinished.")
+        .advise("Complete it first: run `larder geo change-prefixes` without prefixes.")
 }

@@ -87,8 +87,9 @@ fn a_restore_says_what_it_does_to_the_other_regions() {
     assert_eq!(b.ask("SAVE"), "OK");
     let file = folder.path("saved.rdb");
     fs::rename(b.server.home.path("dump.rdb"), &file).unwrap();
-    let restore =
-        |site: &Site, flags| tool("restore", site, &format!("{} {flags}", file.display()));
+    let restore = |site: &Site, flags| {
+        tool("restore", site, &format!("{} --all-keys {flags}", file.display()))
+    };
 
     set_cut(&[&a, &b], true);
     a.ask("SET s:cart new");
@@ -158,14 +159,35 @@ fn a_region_restores_its_own_keys_and_leaves_all_that_travel_alone() {
     }
     b.ask("SET later x");
     assert!(restore("--local --yes").1.contains("holds other data"));
-    assert!(restore("--yes").1.contains("add --local"));
-    let plan = restore("--merge --dry-run").1;
-    assert!(
-        plan.lines().find(|it| it.starts_with("Warning")).unwrap().contains("--local"),
-        "{plan}"
-    );
+    for flags in ["--yes", "--merge --yes", "--replace --yes", "--merge --match c:* --yes"] {
+        let (status, text) = restore(flags);
+        assert!(
+            status == 1 && text.contains("add --local") && text.contains("--all-keys"),
+            "{text}"
+        );
+    }
     assert_eq!(restore("--local --replace --yes").0, 0);
     assert_eq!(b.ask("MGET later s:later"), "nil x");
     let plain = tool("restore", &Site::start(&[]), &format!("{} --local --yes", file.display()));
     assert!(plain.0 == 1 && plain.1.contains("not a region"), "{plain:?}");
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn kept_keys_are_restored_as_a_regions_own_and_are_never_deleted_elsewhere() {
+    let ((a, b), folder) = (pair(PREFIXES), Folder::new("region-kept"));
+    b.ask(r#"CONFIG SET key-groups "carts prefix=c:cart: keep""#);
+    b.ask("MSET c:cart:1 old c:page old");
+    let file = back_up(&b, &folder);
+    b.ask("DEL c:cart:1 c:page");
+    settle(&[&a, &b]);
+    a.ask("MSET c:cart:1 a c:cart:2 a");
+    b.ask("SET c:cart:2 b");
+    let (status, text) =
+        tool("restore", &b, &format!("{} --local --replace --yes", file.display()));
+    assert_eq!(status, 0, "{text}");
+    assert_eq!(b.ask("MGET c:cart:1 c:cart:2 c:page"), "old b nil");
+    // Any deletion would have left a tombstone, or arrived by now.
+    assert_eq!(b.field("region_tombstones"), "0");
+    assert_eq!(a.ask("MGET c:cart:1 c:cart:2"), "a a");
 }

@@ -98,7 +98,7 @@ fn a_resync_by_changed_keys_crosses_a_change_of_the_group() {
     replica.ask("CONFIG SET masteruser nobody masterauth wrong");
     a.ask("CLIENT KILL TYPE replica");
     assert_eq!(geo(&format!("remove-region --yes {} r0 r1", a.address())).0, 0);
-    create(PREFIXES, &[&a, &b]);
+    create(&format!("{PREFIXES} --merge-shared"), &[&a, &b]);
     a.ask("INCRBY s:new 10");
     let filler = format!("SET local:0 {}", "x".repeat(50_000));
     (0..60).for_each(|_| drop(a.ask(&filler)));

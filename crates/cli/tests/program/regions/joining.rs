@@ -1,4 +1,4 @@
-//! Regions that join a running group with the keys that they hold.
+//! Regions that join a group with the keys that they hold.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -36,10 +36,11 @@ fn a_join_drops_invalidate_keys_in_that_region_only_and_spares_local_and_kept_on
         if is_old {
             settle(&[&a, &b]);
         }
-        let (status, text) = geo(&format!("add-region {} r2={}", a.address(), c.address()));
+        let flags = "--keep-elsewhere --accept-loss";
+        let (status, text) = geo(&format!("add-region {} r2={} {flags}", a.address(), c.address()));
         assert!(status == 1 && text.contains("Drop 1 key in r2, and go ahead?"), "{text}");
-        assert!(text.contains("spare 1 kept key") && text.contains("--drop-everywhere"), "{text}");
-        add(&a, "r2", &c, "");
+        assert!(text.contains("spare 1 kept key"), "{text}");
+        add(&a, "r2", &c, flags);
         assert_eq!(c.ask("MGET c:page c:lock:1 c:kept:1 other"), "nil c c c");
         assert_eq!(c.field("region_joining_slots"), "0");
         b.ask("DEL c:kept:1");
@@ -50,12 +51,50 @@ fn a_join_drops_invalidate_keys_in_that_region_only_and_spares_local_and_kept_on
 
 #[test]
 #[ignore = "needs several servers"]
+fn the_second_region_joins_like_any_other_and_each_loss_needs_its_flag() {
+    let [a, b] = [(); 2].map(|()| Site::start(&KEEP));
+    send(&a, "SET c:page old EX 600; SET s:both a; SET c:kept:1 a");
+    send(&b, "SET c:page old EX 600; SET c:lasting old; MSET s:both z s:own z c:kept:1 z");
+    let mut line = format!("create --yes {PREFIXES} r0={} r1={}", a.address(), b.address());
+    for (loss, flag) in [
+        ("r1 holds 2 shared keys", "--merge-shared"),
+        ("1 key in r0 with an invalidate prefix may be stale", "--drop-everywhere"),
+        ("1 key without a TTL in r1, such as 'c:lasting'", "--accept-loss"),
+    ] {
+        let (status, text) = geo(&line);
+        assert!(status == 1 && text.contains(loss) && text.contains(flag), "{text}");
+        assert_eq!([&a, &b].map(|it| it.field("regions_enabled")), ["0"; 2]);
+        line += &format!(" {flag}");
+    }
+    assert_eq!(geo(&line).0, 0);
+    a.until("MGET c:page c:lasting c:kept:1 s:both s:own", "nil nil a a z");
+    b.until("MGET c:page c:lasting c:kept:1 s:both s:own", "nil nil z a z");
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn keys_that_the_first_region_caches_after_the_plan_are_dropped_too() {
+    let [a, b] = [(); 2].map(|()| Site::start(&[]));
+    // A wrong login keeps the links down, so the key arrives after the plan and before the links.
+    b.ask("CONFIG SET region-user nobody region-auth wrong");
+    std::thread::scope(|scope| {
+        scope.spawn(|| create(PREFIXES, &[&a, &b]));
+        until("the plan runs", || a.field("regions_enabled") == "1");
+        a.ask("SET c:page old EX 600");
+        b.ask("CONFIG SET region-user \"\" region-auth \"\"");
+    });
+    assert_eq!(a.ask("EXISTS c:page"), 0);
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn the_plan_of_a_join_names_missing_key_groups_and_a_queue_that_it_would_drop() {
     let [a, b] = [(); 2].map(|()| Site::start(&["--key-groups", "logins prefix=s: keep"]));
     create(PREFIXES, &[&a, &b]);
     let c = Site::start(&[]);
     c.ask("RPUSH c:jobs one");
-    let (_, text) = geo(&format!("add-region {} r2={} --dry-run", a.address(), c.address()));
+    let (_, text) =
+        geo(&format!("add-region {} r2={} --dry-run --accept-loss", a.address(), c.address()));
     for phrase in
         ["key-groups \"logins prefix=s: keep\"", "the list 'c:jobs'", "come back from the group"]
     {
@@ -148,7 +187,11 @@ fn a_rebuilt_region_joins_while_it_counts_and_loses_no_increment() {
             }
             count
         });
-        let line = format!("add-region {} r1={} --yes --merge-shared", a.address(), b.address());
+        let line = format!(
+            "add-region {} r1={} --yes --merge-shared --accept-loss",
+            a.address(),
+            b.address()
+        );
         let result = geo(&line);
         is_done.store(true, Ordering::Relaxed);
         assert_eq!(result.0, 0, "{}", result.1);
@@ -200,7 +243,7 @@ fn a_cluster_joins_and_all_regions_can_drop_their_invalidate_keys() {
     // The tags b and a lie in the first and the second shard.
     c[0].ask("MSET s:{b} z c:{b} z");
     c[1].ask("MSET s:{a} z c:{a} z");
-    let text = add(&a, "r2", &c[0], "--merge-shared --drop-everywhere");
+    let text = add(&a, "r2", &c[0], "--merge-shared --drop-everywhere --accept-loss");
     assert!(text.contains("may have missed an invalidation (1 now)"), "{text}");
     assert_eq!(a.ask("MGET c:page c:lock:1 s:{a} s:{b}"), "nil a z z");
     assert_eq!(c[0].ask("MGET s:{b} c:{b}"), "z nil");

@@ -14,7 +14,7 @@ fn regions_join_and_leave() {
     let other = geo(&format!("create --yes --invalidate d: r0={seed} r1={}", b.address()));
     assert!(other.0 == 1 && other.1.contains("already region r0"), "{other:?}");
 
-    c.ask("SET c:old x");
+    c.ask("SET c:old x EX 600");
     assert!(geo(&format!("add-region --dry-run {seed} r2={new}")).1.contains("dry run"));
     assert_eq!([c.field("regions_enabled"), c.ask("GET c:old").text()], ["0", "x"]);
     assert_eq!(geo(&format!("add-region --yes {seed} r2={new}")).0, 0);

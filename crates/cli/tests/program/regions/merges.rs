@@ -185,7 +185,15 @@ fn keys_from_before_the_group_keep_a_value_and_its_ttl() {
     play(&c, "SADD s:three x; PFADD s:timed-p x; EXPIREAT s:timed-p 4000000000");
     play(&b, "EXPIREAT s:two 4000000000; PFADD s:p x y");
     play(&a, "PFADD s:p y z");
-    create(PREFIX, &[&a, &b, &c]);
+    // Without MERGE no region joins the others, so all their keys meet without stamps.
+    let members =
+        (0..).zip([&a, &b, &c]).map(|(id, it)| format!("region r{id} {id} 1 {}\n", it.address()));
+    let members: String = members.collect();
+    for (id, site) in (0..).zip([&a, &b, &c]) {
+        let settings =
+            format!("larder-regions 1\ngroup 1\nepoch 1\nself r{id}\n{members}shared s:*");
+        assert_eq!(site.ask(format!("REGION CONFIGURE {settings:?}")), "OK");
+    }
     a.until("PFCOUNT s:timed-p", "1");
     a.ask("PFADD s:timed-p y");
     settle(&[&a, &b, &c]);

@@ -2,6 +2,7 @@
 
 mod backups;
 mod bad_input;
+mod databases;
 mod faults;
 mod full_cache;
 mod identity;

@@ -49,6 +49,7 @@ fn no_deletion_is_lost_while_the_prefixes_change() {
     let names = |at| format!("c:{at} new:{at}");
     b.connect().pipeline((0..KEYS).map(|at| format!("MSET c:{at} old new:{at} old")));
     b.ask("MSET c:stays x c:lock:1 held");
+    assert!(change(&a, "--invalidate new:").1.contains("20000 keys without a TTL in r1"));
     let is_done = AtomicBool::new(false);
     let deleted = std::thread::scope(|scope| {
         let deleter = scope.spawn(|| {
@@ -60,7 +61,7 @@ fn no_deletion_is_lost_while_the_prefixes_change() {
             }
             count
         });
-        let result = change(&a, "--invalidate new: --local c:lock:");
+        let result = change(&a, "--invalidate new: --local c:lock: --accept-loss");
         is_done.store(true, Ordering::Relaxed);
         assert!(result.0 == 0 && result.1.contains("(20000 now)"), "{result:?}");
         deleter.join().unwrap()

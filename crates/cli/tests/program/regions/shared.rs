@@ -67,7 +67,7 @@ fn what_cannot_be_merged_is_refused() {
     a.ask("RENAME s:list list");
     a.ask("HSET s:old f a");
     b.ask("HSET s:old g b");
-    create(PREFIX, &[&a, &b]);
+    create(&format!("{PREFIX} --merge-shared"), &[&a, &b]);
     for line in [
         "LPUSH s:k x",
         "XADD s:k * f v",
@@ -231,12 +231,19 @@ fn a_region_that_writes_alone_answers_as_a_plain_server() {
 #[ignore = "needs several servers"]
 fn up_runs_two_regions_and_finds_them_again() {
     let (folder, port) = (Folder::new("up-regions"), free_ports(101));
-    for (count, options) in [(1, "--regions 2"), (2, "")] {
+    for (count, options) in
+        [(1, "--regions 2 --invalidate-databases 1 --unsharded-databases 2"), (2, "")]
+    {
         let up = Up::start(&folder, &format!("{options} --port {port} --shards 1 --replicas 0"));
         assert_eq!(up.cli("incr visits"), count.to_string());
         until("the count has arrived", || {
             Client::to(port + 100).ask_any("GET visits") == count.to_string()
         });
+        let [mut here, mut there] = [port, port + 100].map(Client::to);
+        there.pipeline(["SELECT 1", "CACHE.SET cache:k v TTL 600000 LOCAL TAGS 1 menu"]);
+        here.pipeline(["SELECT 1", "CACHE.INVALIDATE TAGS menu"]);
+        until("the tag has arrived", || there.ask_any("DBSIZE") == 0);
+        assert_eq!(there.info("cluster").get("unsharded_databases"), Some("2"));
         up.stop();
     }
 }

@@ -156,7 +156,7 @@ pub fn edit(
         _ => return Err("A database is UNSHARDED, SHARDED, CLOSED or OPEN".to_owned()),
     };
     if after.is_unsharded && !before.is_unsharded || after.is_closed && !before.is_closed {
-        check_support(server)?;
+        check_support(server, db)?;
     }
     if after.is_unsharded != before.is_unsharded {
         check_places(server, db, before)?;
@@ -164,9 +164,12 @@ pub fn edit(
     Ok((key, after.value()))
 }
 
-fn check_support(server: &Server) -> Result<(), String> {
-    if server.node.engine.regions.is_on() {
-        return Err("A region cannot have unsharded databases".to_owned());
+fn check_support(server: &Server, db: u8) -> Result<(), String> {
+    let regions = &server.node.engine.regions;
+    if regions.is_on() && regions.settings.linked_databases().contains(db) {
+        return Err(format!(
+            "The keys of database {db} travel between regions, so it must stay sharded"
+        ));
     }
     server.cluster.foreign_member(false).map_or(Ok(()), |id| {
         Err(format!(

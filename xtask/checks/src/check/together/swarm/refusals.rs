@@ -37,7 +37,7 @@ pub const REFUSALS: &[Refusal] = &[
             OF_DATABASES[1],
         ],
     },
-    Refusal { feature: REGIONS, reason: "region", rows: &OF_DATABASES },
+    Refusal { feature: REGIONS, reason: "region", rows: &[OF_DATABASES[0]] },
 ];
 
 const OF_DATABASES: [(&str, &str); 2] = [

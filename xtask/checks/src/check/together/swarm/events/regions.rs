@@ -62,7 +62,7 @@ pub fn create_again(world: &mut World) -> Result<()> {
         ensure!(reply == "STORED", "{reply}");
         Ok(())
     })?;
-    let line = create_line(world)?;
+    let line = format!("{} --merge-shared --keep-elsewhere --accept-loss", create_line(world)?);
     let names_item = |output: &str| output.contains(ITEM) || output.contains("flags");
     let is_refused =
         !world.tool_unless(&line, |run| !run.is_success && names_item(&run.output))?.is_success;
@@ -95,7 +95,10 @@ pub fn add(world: &mut World) -> Result<()> {
     }
     let (port, home) = (world.add_nodes(THIRD, 1)?[0], world.address(HOME));
     world.ask(port, &format!("MSET {BROUGHT} 1 {CACHED} 1"))?;
-    world.tool(&format!("geo add-region {home} third={} --merge-shared", address(port)))?;
+    world.tool(&format!(
+        "geo add-region {home} third={} --merge-shared --keep-elsewhere --accept-loss",
+        address(port)
+    ))?;
     world.publish();
     let stage = Arc::clone(&world.stage);
     let mut app = App::new(&stage, Port::Usual, 0);
@@ -113,8 +116,8 @@ pub fn add(world: &mut World) -> Result<()> {
 /// `change-prefixes`, there and back. The clients' audits show that none of their invalidations is lost meanwhile.
 pub fn change_prefixes(world: &mut World) -> Result<()> {
     let command = format!("geo change-prefixes {}", world.address(HOME));
-    world.tool(&format!("{command} --invalidate added: --local p:lock:"))?;
-    world.tool(&format!("{command} --remove added: --remove p:lock:")).map(drop)
+    world.tool(&format!("{command} --invalidate added: --local p:lock: --accept-loss"))?;
+    world.tool(&format!("{command} --remove added: --remove p:lock: --accept-loss")).map(drop)
 }
 
 /// `remove-region`, of a region that runs or that is lost.
