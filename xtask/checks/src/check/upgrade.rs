@@ -2,6 +2,7 @@
 //! node by node while checking clients write, and then go back.
 //! Every handover is planned, so no mode may lose or double an acknowledged write.
 
+mod databases;
 mod features;
 mod load;
 mod recommended;
@@ -120,12 +121,15 @@ fn upgrade(sites: &mut [Site], old: &str, new: &str) -> Result<String> {
     let mut load = Load::new(sites)?;
     let features = sites.iter().map(|site| Features::create(site, old));
     let mut features = features.collect::<Result<Vec<_>>>()?;
+    let entries: Vec<_> = sites.iter().map(|site| site.ports()[1].clone()).collect();
+    let regions = <[Vec<u16>; 2]>::try_from(entries).ok();
     load.run_during(|progress| {
         progress.wait()?;
         for program in [new, old] {
             for (site, features) in sites.iter_mut().zip(&mut features) {
                 let mut after_step = |site: &Site| {
                     progress.wait()?;
+                    regions.as_ref().map_or(Ok(()), databases::check_apart)?;
                     features.exercise(site, program)
                 };
                 for (primary, replica) in site.shards()? {

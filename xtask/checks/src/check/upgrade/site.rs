@@ -55,6 +55,7 @@ impl Site {
         if self.is_cluster {
             // A busy machine must not cause a failover that was not planned.
             setup = setup.cluster_enabled().option("cluster-node-timeout", 20_000);
+            setup = setup.option("cluster-databases", 2);
         }
         if self.is_cluster && !self.is_no_loss { setup } else { setup.option("appendonly", "yes") }
     }
