@@ -313,6 +313,7 @@ impl Bus {
                 server.refresh_pause();
             }
             if was_in_doubt && cluster.is_before_deadline(now()) {
+                cluster.doubt_ended.store(now().0, Ordering::Relaxed);
                 wake_waiting(server.node(), &server.durability().gate);
             }
             if nothing_new && actions.is_empty() {

@@ -130,6 +130,8 @@ pub struct Cluster {
     outbox: Outbox,
     /// By the system's clock: from this moment on reads and writes are refused until the core has run again.
     deadline: AtomicI64,
+    /// When a deadline that had passed was last renewed.
+    doubt_ended: AtomicI64,
     /// A client's write has been admitted since the start.
     written: AtomicBool,
     /// Writes are paused for a failover up to this moment of the core's clock.
@@ -188,6 +190,7 @@ impl Cluster {
             inbox: OnceLock::new(),
             outbox: Outbox::default(),
             deadline: AtomicI64::new(if on { 0 } else { i64::MAX }),
+            doubt_ended: AtomicI64::new(0),
             written: AtomicBool::new(false),
             paused_until: AtomicI64::new(0),
             drains_until: AtomicI64::new(0),
@@ -249,6 +252,11 @@ impl Cluster {
     #[inline]
     pub fn is_before_deadline(&self, now: Millis) -> bool {
         now.0 < self.deadline.load(Ordering::Relaxed)
+    }
+
+    /// Whether the deadline has passed at some time between `since` and now.
+    pub fn has_doubted(&self, since: Millis, now: Millis) -> bool {
+        !self.is_before_deadline(now) || self.doubt_ended.load(Ordering::Relaxed) > since.0
     }
 
     /// Whether this process has been paused, and is about to learn from the other nodes if it still has its role.

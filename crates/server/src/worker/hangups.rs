@@ -50,11 +50,32 @@ struct Hangup {
 impl Worker {
     /// Forwarding clients that have hung up while this worker stood still may have written newer values through other nodes.
     #[inline]
-    pub(super) fn notice_standstill(&mut self, state: &mut WorkerState) {
+    pub(super) fn notice_standstill(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         let gap = self.last_turn.replace(self.now).map_or(0, |last| self.now.since(last));
         if gap >= STANDSTILL_MS_MIN {
+            self.close_overdue(state, gap);
             self.give_up_departed(state, gap);
         }
+    }
+
+    /// After a standstill in which the cluster may have gone on without this node, it runs none of the requests that have waited.
+    /// Some clients leave a connection open when they repeat its request elsewhere. A long command alone does not count.
+    #[cold]
+    fn close_overdue(&mut self, state: &mut MutexGuard<'_, WorkerState>, gap_ms: i64) {
+        let is_long = gap_ms.unsigned_abs() >= self.server.node.config().cluster_node_timeout;
+        if !is_long || !self.server.cluster.has_doubted(self.now.saturating_add(-gap_ms), self.now)
+        {
+            return;
+        }
+        let overdue = state.with_tokens().filter(|(_, Client { connection, session })| {
+            session.via == Via::Forwarding
+                && connection.flow.peer() == Peer::Present
+                && !connection.is_stream()
+                && !connection.stream.has_hung_up()
+                && connection.stream.has_unread_data()
+        });
+        let tokens: Vec<u64> = overdue.map(|(token, _)| token).collect();
+        tokens.into_iter().for_each(|token| self.close(state, token));
     }
 
     #[cold]

@@ -25,3 +25,20 @@ fn a_replaced_primary_publishes_no_message_that_was_given_up() {
     cluster[2].signal("-CONT").unwrap();
     assert!(impatient.0.try_read_any().ok().is_none_or(|reply| reply.contains("CLUSTERDOWN")));
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_replaced_primary_passes_on_no_write_of_a_connection_that_was_left_open() {
+    let options = ["--cluster-node-timeout", "2000"];
+    let cluster = Cluster::start(&["0 3999", "4000 8191", "8192 16383"], 1, &options);
+    larder_testing::settled(&cluster.nodes);
+    let mut abandoned = cluster.connect(2);
+    abandoned.ask("PING");
+    cluster[2].signal("-STOP").unwrap();
+    abandoned.send("SET a old");
+    sleep(2 * FREEZE);
+    until("its successor has a newer value", || cluster[3].ask_any("SET a new") == "OK");
+    cluster[2].signal("-CONT").unwrap();
+    assert!(abandoned.0.try_read_any().is_err());
+    assert_eq!(cluster[3].ask("GET a"), "new");
+}
