@@ -317,6 +317,15 @@ impl Operation<'_> {
             return Ok(outcome);
         }
         let (mut group, mut found) = self.find_members(seed, names)?;
+        let links = super::links_of(found.iter().flat_map(|it| &it.primaries).map(|it| &it.info));
+        let broken = links.iter().filter(|link| link.state != "up" && names.contains(&link.peer));
+        let warnings = Vec::from_iter(broken.map(|link| {
+            format!(
+                "The link with {} is {}, so its latest invalidations may never arrive, and the other regions would serve stale values \
+                 until those expire. Repair the link first, or clear their caches afterwards.",
+                link.peer, link.state
+            )
+        }));
         let staying =
             found.first().and_then(|it| it.primaries.first()).map(|it| it.address.clone());
         // The seed may belong to a region that was removed while it was unreachable.
@@ -331,7 +340,7 @@ impl Operation<'_> {
             group.members.retain(|member| !names.contains(&member.name));
             group.epoch = next_epoch(newest_epoch(&found));
         }
-        let outcome = self.apply(&group, &found, Vec::new())?;
+        let outcome = self.apply(&group, &found, warnings)?;
         if let Some(address) = staying.filter(|_| outcome == Outcome::Done) {
             self.wait_for_links(&address)?;
         }
@@ -596,7 +605,8 @@ fn check_free(primary: &Primary, settings: &Settings) -> Result<(), Failure> {
             let name = &own.name;
             Err(Failure::new(format!("{address} is already region {name}, with other settings."))
                 .advise(format!(
-                    "Take it out of its group first: larder geo remove-region {address} {name}"
+                    "Take it out of its group first: larder geo remove-region {address} {name}\n\
+                     With profiles, leave the address out, and give --profile for its own first and then for the other regions."
                 )))
         }
         _ => Ok(()),

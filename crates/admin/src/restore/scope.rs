@@ -59,6 +59,16 @@ impl Scope {
         self.region.as_ref()?.mode_at(u8::try_from(db).ok()?, key)
     }
 
+    /// Whether a key belongs to a write-behind queue of a cache that several regions have. An old queue would replace the pending
+    /// writes, and save its rows over newer ones.
+    fn is_write_queue(&self, db: u64, key: &[u8]) -> bool {
+        self.region.as_ref().zip(u8::try_from(db).ok()).is_some_and(|(region, db)| {
+            region.databases.contains(db)
+                && region.prefix_mode(key) == Some(Mode::Invalidate)
+                && region.mode_at(db, key).is_none()
+        })
+    }
+
     /// Whether one of its keys may be deleted.
     pub fn may_delete(&self, db: u64, key: &[u8]) -> bool {
         self.mode(db, key).is_none()
@@ -113,6 +123,7 @@ impl Scope {
         let is_kept =
             || u8::try_from(db).is_ok_and(|db| self.kept.iter().any(|it| it.has(db, key)));
         self.mode(db, key).is_none_or(|mode| mode == Mode::Invalidate && is_kept())
+            && !self.is_write_queue(db, key)
             && self.shard.as_ref().is_none_or(is_in_shard)
             && (self.patterns.is_empty()
                 || self.patterns.iter().any(|it| glob::matches(it.as_bytes(), key)))

@@ -22,11 +22,11 @@ impl Databases {
     #[must_use]
     pub fn applied_to(self, group: Settings) -> Settings {
         let databases = self.invalidate.unwrap_or(group.databases);
-        Settings {
-            databases,
-            local_databases: self.local.unwrap_or(group.local_databases),
-            ..group
-        }
+        // The earlier choice for a database that leaves the group was about its shared keys, and not about its cache.
+        let has_left = |db: &u8| group.databases.contains(*db) && !databases.contains(*db);
+        let chosen = || group.local_databases.iter().filter(|db| !has_left(db)).collect();
+        let local_databases = self.local.unwrap_or_else(chosen);
+        Settings { databases, local_databases, ..group }
     }
 
     /// Gives a running group these lists. Other databases for the prefixes begin a change, as other prefixes do.
