@@ -43,6 +43,7 @@ export function plural(number, noun) {
  */
 export function time(unixMs) {
   const date = new Date(unixMs);
+  if (Number.isNaN(date.getTime())) return "the far future";
   const clock = date.toLocaleTimeString("en-GB");
   const isToday = date.toDateString() === new Date().toDateString();
   return isToday ? clock : `${date.toLocaleDateString("en-GB", { day: "numeric", month: "short" })} ${clock}`;
