@@ -470,16 +470,18 @@ fn of_split(merge: Merge, order: &[usize], replies: &[&[u8]]) -> Vec<u8> {
     in_order.map_or_else(unexpected, |values| array(&values))
 }
 
-/// If the transaction of one slot fails while others ran, each of its commands answers with that error.
+/// If the transaction of one slot fails while others ran, EXEC fails as a whole. Some clients ignore the errors within its reply.
 fn of_transaction(commands: &[SplitCommand], replies: &[&[u8]]) -> Vec<u8> {
     if replies.iter().all(|reply| is_error(reply)) {
         return merged(Merge::AllSucceeded, replies, 0);
     }
-    let results: Vec<_> = replies.iter().map(|reply| elements(reply).ok_or(*reply)).collect();
-    let result = |(part, at): &(usize, usize)| match results.get(*part)? {
-        Ok(elements) => elements.get(*at).copied(),
-        Err(reply) => is_error(reply).then_some(*reply),
-    };
+    if let Some(cause) = replies.iter().find_map(|reply| reply.strip_prefix(b"-")) {
+        const PARTIAL: &[u8] =
+            b"-UNCERTAIN The transaction was split by slot, and has run only in part, because of: ";
+        return [PARTIAL, cause].concat();
+    }
+    let results: Vec<_> = replies.iter().map(|reply| elements(reply)).collect();
+    let result = |(part, at): &(usize, usize)| results.get(*part)?.as_ref()?.get(*at).copied();
     let reply = |command: &SplitCommand| {
         let replies: Vec<&[u8]> = command.places.iter().map(result).collect::<Option<_>>()?;
         match &command.split {

@@ -81,6 +81,10 @@ pub(super) fn foresee(
     (entry, args): (Entry, Args<'_>),
     (remote, now): (&[Slot], Millis),
 ) -> Result<(), CommandError> {
+    // A client that gives up at the first error may never send EXEC, and would take QUEUED for the success of its later writes.
+    if let Some(refusal) = session.multi.as_ref().and_then(|multi| multi.refusal.as_deref()) {
+        return Err(refusal.clone());
+    }
     let engine = &server.node.engine;
     // The line of waiting requests may be empty again at EXEC.
     let here = Here { may_overtake: false, ..Here::of(server, session, now) };

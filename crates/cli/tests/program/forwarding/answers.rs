@@ -85,6 +85,9 @@ fn aborts(cluster: &Cluster) {
     cluster[1].ask("CONFIG SET maxmemory 1");
     let cause = "EXECABORT Transaction discarded because of: OOM command not allowed";
     cluster.connect(0).expect_in_last("MULTI; GET a; SET a 1; EXEC", cause);
+    cluster.configure("forward-split-transactions yes");
+    cluster.connect(0).expect_in_last("MULTI; GET b; SET a 1; EXEC", "has run only in part");
+    cluster.configure("forward-split-transactions no");
     cluster[1].ask("CONFIG SET maxmemory 0");
 }
 

@@ -147,6 +147,9 @@ fn transactions(cluster: &Cluster, client: &mut Plain) {
     client.expect("EXPIRETIME {a}q; EXPIRETIME {b}p", "9000000000; 9000000000");
     client.expect_in_last(&format!("{pairs} EX 9 nx"), "CROSSSLOT");
     client.expect_in_last(&format!("{pairs} EX"), "syntax error");
+    client.expect_in_last("MSETEX 4 a 1 b 2 EX 100", "ERR");
+    client.expect_in_last("MULTI; SET a 1; SET b 2; SET a 3", "CROSSSLOT");
+    client.expect("DISCARD", "OK");
     cluster.configure("forward-split-transactions yes");
     client.expect_in_last(
         &format!("MULTI; {pairs} PX 9000; SELECT 0; DEL {{a}}p {{b}}p {{a}}q; EXEC"),
