@@ -16,7 +16,14 @@ import redis
 import yaml
 from control_plane import CORE, NAMESPACE, Object
 from lifecycle import PREVIOUS_IMAGE, old_chart
-from real_cluster import PAUSE_IMAGE, RealCluster, cut_off, is_ready, isolate, write_image
+from real_cluster import (
+    PAUSE_IMAGE,
+    RealCluster,
+    cut_off,
+    is_ready,
+    isolate,
+    write_image,
+)
 from release import CHART
 from sandbox import Sandbox, ip, until
 

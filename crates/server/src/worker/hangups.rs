@@ -53,7 +53,7 @@ impl Worker {
     pub(super) fn notice_standstill(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         let gap = self.last_turn.replace(self.now).map_or(0, |last| self.now.since(last));
         if gap >= STANDSTILL_MS_MIN {
-            self.close_overdue(state, gap);
+            self.close_abandoned(state, gap);
             self.give_up_departed(state, gap);
         }
     }
@@ -61,7 +61,7 @@ impl Worker {
     /// After a standstill in which the cluster may have gone on without this node, it runs none of the requests that have waited.
     /// Some clients leave a connection open when they repeat its request elsewhere. A long command alone does not count.
     #[cold]
-    fn close_overdue(&mut self, state: &mut MutexGuard<'_, WorkerState>, gap_ms: i64) {
+    fn close_abandoned(&mut self, state: &mut MutexGuard<'_, WorkerState>, gap_ms: i64) {
         let is_long = gap_ms.unsigned_abs() >= self.server.node.config().cluster_node_timeout;
         if !is_long || !self.server.cluster.has_doubted(self.now.saturating_add(-gap_ms), self.now)
         {
