@@ -5,9 +5,9 @@ use std::io::Read;
 use larder_testing::{Client, Folder, free_port, until};
 use serde_json::Value;
 
-use crate::harness::larder;
 use crate::harness::tls::connect_tls;
 use crate::harness::web::{Web, get};
+use crate::harness::{larder, run};
 use crate::tls::Encrypted;
 
 fn status(web: &Web, login: &str) -> Value {
@@ -279,4 +279,20 @@ fn the_metrics_have_the_findings_that_a_node_reports_of_itself() {
         Web::start(&["--cluster-enabled", "yes", "--bind", "0.0.0.0", "--requirepass", "secret"]);
     assert!(status(&web, ":secret").to_string().contains("open_bus"));
     assert!(web.get_as(":secret", "/metrics").1.contains("kind=\"open_bus\""));
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn the_page_of_a_node_without_its_majority_names_no_key() {
+    let ports = [free_port(), free_port(), free_port()];
+    let setup = larder().option("cluster-node-timeout", 2000).cluster(3, 0);
+    let mut nodes = setup.each(|at, node| node.option("http-port", ports[at])).start().nodes;
+    let line = format!("cluster user set --yes {} app on >pw ~* +@all", nodes[0].address());
+    assert!(run(&line.split(' ').collect::<Vec<_>>()).status.success());
+    nodes[0].ask("SET {b}private 1");
+    let names_it = || get(ports[0], "/api/status").1.contains("{b}private");
+    until("the key is listed", names_it);
+    nodes.truncate(1);
+    until("it serves no key", || nodes[0].ask_any("GET b").is_error("CLUSTERDOWN"));
+    assert!(!names_it());
 }

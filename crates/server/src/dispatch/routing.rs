@@ -76,9 +76,7 @@ pub fn of_request(
         match look_closer(server, session, request, now, alone)? {
             verdict @ (Verdict::Forwarded | Verdict::Deferred) => return Ok(verdict),
             verdict => {
-                if listings::may_leak_names(server, request) {
-                    check_access(server, &server.cluster.table(), Access::Read, now)?;
-                }
+                check_listing(server, request, now)?;
                 if !alone && multi_slot::relies_on_one_shard(server, session) {
                     multi_slot::note_request(server, session, request);
                 }
@@ -399,6 +397,17 @@ fn of_keyless(server: &Server, request: &Request<'_>) -> Result<Verdict, Rejecti
         && server.cluster.table().state == ClusterState::Down(DownReason::Unconfirmed);
     let is_stranded = flags.has(Flags::PUBSUB) && server.cluster.table_before_removal().is_some();
     if is_shut || is_stranded { Err(DOWN) } else { Ok(Verdict::Served) }
+}
+
+/// Refuses a request that lists keys on a node which serves no reads.
+///
+/// # Errors
+/// The reason.
+pub fn check_listing(server: &Server, request: &Request<'_>, now: Millis) -> Result<(), Rejection> {
+    match server.cluster.is_on() && listings::may_leak_names(server, request) {
+        true => check_access(server, &server.cluster.table(), Access::Read, now),
+        false => Ok(()),
+    }
 }
 
 /// Whether the cluster is in a state in which this may be served.

@@ -13,19 +13,24 @@ use larder_protocol::response::{self, Value};
 
 use crate::client::session::{Remote, Session};
 use crate::control::table;
+use crate::dispatch::routing;
 use crate::dispatch::runner::Call;
 use crate::dispatch::runner::Scratch;
+use crate::request::Request;
 use crate::server::Server;
 use crate::server::held_settings::needs_settings;
 use crate::system::clock::{Instant, now};
 
 /// The reply of a control command that only reads; `None` if it fails. The caller has checked the user's permission.
 pub fn run(server: &Server, user: &Arc<User>, peer: SocketAddr, args: Args<'_>) -> Option<Value> {
-    let control = table::controls().of(server.node.engine.registry.find(args.at(0))?)?;
+    let entry = server.node.engine.registry.find(args.at(0))?;
+    let control = table::controls().of(entry)?;
     assert!(!(control.exclusive)(args), "the status page runs nothing in the exclusive section");
     if needs_settings(control.command.row(args)) && !server.held_settings().access().serves() {
         return None;
     }
+    let request = Request::resolve(&server.node.engine.keyspace, entry, args, None);
+    routing::check_listing(server, &request, now()).ok()?;
     if (control.reads_metrics)(args) {
         let asked = Instant::now();
         while !server.try_collect(asked) {}
