@@ -63,6 +63,8 @@ pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
         Command {
             name: "multi.inspect",
+            // The category @transaction has the same commands as in Redis.
+            group: Group::Server,
             since: "0.8.0",
             summary: "Internal: begins a transaction of reads for the status page. It needs only the rights of those reads.",
             ..BASE.with(
