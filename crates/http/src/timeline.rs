@@ -169,7 +169,7 @@ impl Event {
         Event { cause: Some(cause), ..self }
     }
 
-    fn as_seen(mut self, sight: Sight) -> Event {
+    fn seen_with(mut self, sight: Sight) -> Event {
         self.subject.take_if(|_| !sight.users);
         if let Some(Cause { user, address, name }) = &mut self.cause {
             user.take_if(|_| !sight.users);
@@ -245,7 +245,7 @@ impl Timeline {
     /// All lines as a viewer may see them, each ended as in INFO.
     #[must_use]
     pub fn text(&self, sight: Sight) -> String {
-        lines::write(LINE, self.events.iter().map(|event| event.clone().as_seen(sight)))
+        lines::write(LINE, self.events.iter().map(|event| event.clone().seen_with(sight)))
     }
 }
 

@@ -71,9 +71,8 @@ pub(super) fn check(
         }
     }
     lines.push(observation(session));
-    if !(broken.for_good.is_empty() && broken.for_lack_of.is_empty())
-        && !session.options.allows_cross_slot
-    {
+    let breaks_nothing = broken.for_good.is_empty() && broken.for_lack_of.is_empty();
+    if !breaks_nothing && !session.options.allows_cross_slot {
         let problem = format!(
             "A second shard would answer CROSSSLOT to requests that the nodes have seen.\n  - {}",
             lines.join("\n  - ")

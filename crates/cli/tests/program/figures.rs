@@ -194,9 +194,9 @@ fn the_owner_names_the_client_of_a_forwarded_request() {
         client.ask(["CLIENT", "SETNAME", name]);
         client.ask("DEL victim");
         let line = std::iter::repeat_with(|| monitor.read()).find(|line| line.contains("victim"));
-        assert!(line.unwrap().contains(&format!("[0 {address}]")));
-        assert!(cluster[0].ask("SLOWLOG GET").contains(&format!("DEL victim {address} {name}")));
+        assert!(line.unwrap().contains(format!("[0 {address}]")));
+        assert!(cluster[0].ask("SLOWLOG GET").contains(format!("DEL victim {address} {name}")));
     }
     client.ask("FLUSHALL");
-    assert!(cluster[0].ask("INFO timeline").contains(&format!(r#""{address}","name":"renamed""#)));
+    assert!(cluster[0].ask("INFO timeline").contains(format!(r#""{address}","name":"renamed""#)));
 }

@@ -190,6 +190,7 @@ function details() {
   let content = error ? problem(error) : empty("Reading…");
   if (key) content = key.kind === "none" ? empty("This key does not exist.") : [facts(key, readAt), value(key)];
   const action = (/** @type {string} */ label, /** @type {Record<string, string>} */ data) => html("button", { type: "button", ...data }, label);
-  const actions = [action("Read again", { "data-again": "" }), action("Copy name", { "data-copy": "name" }), key?.text ? action("Copy value", { "data-copy": "value" }) : null];
+  const isWhole = key?.text && !key.is_partial && (typeof key.text === "string" || !key.text.is_cut);
+  const actions = [action("Read again", { "data-again": "" }), action("Copy name", { "data-copy": "name" }), isWhole ? action("Copy value", { "data-copy": "value" }) : null];
   return html("div", { class: "key" }, title, html("p", { class: "actions" }, actions), content, key && note(`As of ${format.time(readAt)}.`));
 }

@@ -33,7 +33,8 @@ impl Merged {
 pub fn merge<'t>(texts: impl Iterator<Item = (String, &'t str)>, sight: Sight) -> Vec<Merged> {
     let mut records: Vec<(Event, String)> = Vec::new();
     for (node, text) in texts {
-        records.extend(lines::read(LINE, text).map(|it: Event| (it.as_seen(sight), node.clone())));
+        records
+            .extend(lines::read(LINE, text).map(|it: Event| (it.seen_with(sight), node.clone())));
     }
     records.compact_sort_by_key(|(event, _)| event.time_ms);
     let (mut all, mut last_of) = (Vec::<Merged>::new(), BTreeMap::new());
