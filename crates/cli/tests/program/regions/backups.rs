@@ -191,3 +191,17 @@ fn kept_keys_are_restored_as_a_regions_own_and_are_never_deleted_elsewhere() {
     assert_eq!(b.field("region_tombstones"), "0");
     assert_eq!(a.ask("MGET c:cart:1 c:cart:2"), "a a");
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_restore_leaves_the_pending_writes_of_a_write_behind_queue_alone() {
+    const QUEUE: &str = "c:shop\0writes{0}";
+    let ((_a, b), folder) = (pair(PREFIXES), Folder::new("region-queue"));
+    b.server.ask(["MSET", QUEUE, "saved", "own", "old"]);
+    let file = back_up(&b, &folder);
+    b.server.ask(["MSET", QUEUE, "pending", "own", "new"]);
+    let (status, text) =
+        tool("restore", &b, &format!("{} --local --replace --yes", file.display()));
+    assert_eq!(status, 0, "{text}");
+    assert_eq!(b.server.ask(["MGET", QUEUE, "own"]), "pending old");
+}
