@@ -40,7 +40,7 @@ pub use redirected::ClusterClient;
 pub use relay::Relay;
 pub use reply::Reply;
 pub use request::Request;
-pub use server::{Probe, Server, probe, signal};
+pub use server::{Probe, Server, probe, read_log, signal};
 pub use settle::{settled, try_settled, try_settled_at};
 pub use setup::Setup;
 pub use wait::{PATIENCE, TIMING_VARIABLE, checks_timing, try_until, until};

@@ -171,19 +171,8 @@ impl Server {
     /// The text of the file `log` in its working directory.
     #[track_caller]
     pub fn log(&self) -> String {
-        self.await_log_thread();
+        await_log_thread(self.child.id());
         or_fail(fs::read_to_string(self.path("log")))
-    }
-
-    /// Larder writes its log on a thread of its own, which a line wakes before any reply that follows that line.
-    fn await_log_thread(&self) {
-        let threads = fs::read_dir(format!("/proc/{}/task", self.child.id())).into_iter().flatten();
-        for stat in threads.flatten().map(|thread| thread.path().join("stat")) {
-            let is_busy = |text: String| text.contains("(log) R") || text.contains("(log) D");
-            while fs::read_to_string(&stat).is_ok_and(is_busy) {
-                std::thread::sleep(std::time::Duration::from_millis(1));
-            }
-        }
     }
 
     fn error(&self, what: &str) -> io::Error {
@@ -337,6 +326,26 @@ pub fn probe(port: u16) -> Probe {
         Ok(Reply::Status(_) | Reply::Error(_)) => Probe::Serving,
         // A connection to a closed port can meet itself, and then reads its own PING.
         Ok(_) | Err(_) => Probe::Silent,
+    }
+}
+
+/// The text of a server's log, with all lines that precede its replies so far. The last line names the process.
+#[track_caller]
+pub fn read_log(path: impl AsRef<std::path::Path>) -> String {
+    let text = or_fail(fs::read_to_string(&path));
+    let process = text.lines().rev().find_map(|line| line.split_once(':')?.0.parse().ok());
+    process.into_iter().for_each(await_log_thread);
+    or_fail(fs::read_to_string(path))
+}
+
+/// Larder writes its log on a thread of its own, which a line wakes before any reply that follows that line.
+fn await_log_thread(process: u32) {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten();
+    for stat in threads.flatten().map(|thread| thread.path().join("stat")) {
+        let is_busy = |text: String| text.contains("(log) R") || text.contains("(log) D");
+        while fs::read_to_string(&stat).is_ok_and(is_busy) {
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
     }
 }
 

@@ -1,6 +1,5 @@
 //! Clusters of the real program: started by one command, used by redis-cli, mixed with redis-server.
 
-use std::fs;
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
@@ -55,13 +54,11 @@ fn a_cluster_goes_on_when_a_node_is_killed_and_keeps_its_data() {
         ClusterClient::to(next).try_ask("GET key").is_ok_and(|reply| reply == "value")
     });
     until("it is told", || {
-        let log = fs::read_to_string(folder.path("log")).unwrap();
+        let log = larder_testing::read_log(folder.path("log"));
         log.contains(&format!("127.0.0.1:{owner} died (signal 9)")) && log.contains("has the slots")
     });
     until("the killed node is a replica", || {
-        fs::read_to_string(folder.path("log"))
-            .unwrap()
-            .contains(&format!(":{owner} is in sync now"))
+        larder_testing::read_log(folder.path("log")).contains(&format!(":{owner} is in sync now"))
     });
     end(up, port);
     let up = start(&folder, port, "");

@@ -158,7 +158,7 @@ fn no_member_that_starts_or_joins_after_a_change_accepts_the_old_logins() {
     until("its own file holds again", || login(stranger, "retired") == "OK");
     for port in ports {
         let seen = [
-            fs::read_to_string(folder.path(&format!("{port}/log"))).unwrap(),
+            larder_testing::read_log(folder.path(&format!("{port}/log"))),
             admin(port).ask("SLOWLOG GET -1").text(),
         ];
         for secret in [SECRET, "requirepass current", "basket"] {

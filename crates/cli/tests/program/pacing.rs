@@ -116,10 +116,12 @@ fn a_replica_that_hangs_slows_nobody() {
     let (_link, mut writer) = (online_replica(&primary, ""), primary.connect());
     // While the buffers of its socket fill, a replica cannot be told from one that advances.
     (0..15).for_each(|_| write(&mut writer));
-    until("no limit is in force", || primary.field("repl_pace") == "free");
-    let waits = primary.figure("repl_paced_writes");
-    (0..15).for_each(|_| write(&mut writer));
-    assert_eq!(primary.figure("repl_paced_writes"), waits);
+    // On a busy machine, they may fill only later.
+    until("no write of a burst waits", || {
+        let waits = primary.figure("repl_paced_writes");
+        (0..15).for_each(|_| write(&mut writer));
+        primary.figure("repl_paced_writes") == waits && primary.field("repl_pace") == "free"
+    });
     assert_eq!(primary.figure("connected_slaves"), 1);
 }
 

@@ -378,7 +378,7 @@ fn a_rewrite_that_cannot_begin_waits_quietly() {
         replica
     });
     until("both are copied to", || {
-        let log = fs::read_to_string(folder.path("log")).unwrap();
+        let log = larder_testing::read_log(folder.path("log"));
         log.matches("Background RDB transfer started").count() == 2
     });
     assert_eq!(client.ask("CONFIG SET rdb-key-save-delay 0"), "OK");

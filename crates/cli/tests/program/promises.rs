@@ -73,7 +73,7 @@ fn no_secret_is_shown_whatever_the_commands_are_called() {
             break;
         }
     }
-    shown.push(fs::read_to_string(&log).unwrap());
+    shown.push(larder_testing::read_log(&log));
     for text in &shown {
         assert!(!text.contains("s3cret"), "{text}");
     }

@@ -470,7 +470,7 @@ fn silence_counts_from_the_end_of_a_copy_on() {
     assert_eq!(replica.ask("REPLCONF capa psync2"), "OK");
     replica.send("PSYNC ? -1");
     std::io::copy(&mut replica, &mut std::io::sink()).unwrap();
-    let log = fs::read_to_string(folder.path("log")).unwrap();
+    let log = larder_testing::read_log(folder.path("log"));
     // By the server's clock, in milliseconds of the day.
     let [has, goes] =
         ["Synchronization with replica", "Disconnecting timedout replica"].map(|of| {

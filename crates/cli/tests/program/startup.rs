@@ -47,7 +47,7 @@ fn what_is_wrong_is_said_with_file_line_and_reason() {
         let args = ["--port", &port, "--logfile", log.to_str().unwrap()];
         let text = refusal(&[&args, more].concat());
         assert!(text.contains(&reason), "{more:?}: {text}");
-        assert!(fs::read_to_string(log).unwrap().contains(&reason), "{more:?}");
+        assert!(larder_testing::read_log(log).contains(&reason), "{more:?}");
     }
 }
 
@@ -464,7 +464,7 @@ fn it_ends_in_order() {
         assert_eq!(server.ended(), Some(0), "{way}");
         assert!(!pid.exists() && !socket.exists(), "{way}");
     }
-    let log = fs::read_to_string(&log).unwrap();
+    let log = larder_testing::read_log(&log);
     assert_eq!(log.matches("bye bye").count(), 4);
     let line = log.lines().find(|line| line.contains("Ready to accept connections")).unwrap();
     let words: Vec<&str> = line.split(' ').collect();
@@ -522,15 +522,17 @@ fn the_log_obeys_its_level_and_a_rotation() {
     let (log, old) = (folder.path("log"), folder.path("log.1"));
     let marked = |role: &str| {
         let line = |line: &str| line.contains(role) && line.contains("dynamic-hz");
-        fs::read_to_string(&log).unwrap().lines().any(line)
+        larder_testing::read_log(&log).lines().any(line)
     };
     let port = free_port();
     let args = ["--port", &port.to_string(), "--logfile", log.to_str().unwrap()];
     let args = [&args[..], &["--io-threads", "4", "--loglevel", "notice"]].concat();
     let server = start_exactly(PROGRAM, &args, port);
+    // The lines of the start must be written before the rotation.
+    drop(larder_testing::read_log(&log));
     fs::rename(&log, &old).unwrap();
     assert_eq!(server.ask("CONFIG SET maxmemory-policy allkeys-lru dynamic-hz no"), "OK");
-    let (before, after) = (fs::read_to_string(&old).unwrap(), fs::read_to_string(&log).unwrap());
+    let (before, after) = (larder_testing::read_log(&old), larder_testing::read_log(&log));
     assert!(before.contains("The option 'io-threads' has no effect"), "{before}");
     assert!(after.contains("The option 'dynamic-hz' has no effect"), "{after}");
     assert!(marked(":M ") && !marked(":S "));
@@ -540,7 +542,7 @@ fn the_log_obeys_its_level_and_a_rotation() {
     assert!(marked(":S "));
     assert_eq!(server.ask("CONFIG SET loglevel warning"), "OK");
     assert_eq!(server.ask("CONFIG SET lazyfree-lazy-user-del no"), "OK");
-    assert!(!fs::read_to_string(&log).unwrap().contains("lazyfree"));
+    assert!(!larder_testing::read_log(&log).contains("lazyfree"));
 }
 
 #[test]

@@ -141,7 +141,7 @@ fn larder_memcached_keeps_items_on_disk_with_extstores_options() {
     }
     assert_eq!((client.stat("evictions"), client.stat("extstore_limit_maxbytes")), (0, 32 << 20));
     assert!(client.stat("get_extstore") > 1000);
-    let notices = std::fs::read_to_string(folder.path("log")).unwrap();
+    let notices = larder_testing::read_log(folder.path("log"));
     assert!(notices.contains("-o ext_wbuf_size has no effect") && notices.contains("items.d"));
     assert_eq!(std::fs::read_to_string(folder.path("items")).unwrap(), "memcached's");
 

@@ -210,7 +210,7 @@ fn a_plain_client_at_the_port_for_tls_is_closed_and_logged_once() {
     for _ in 0..3 {
         Client::to(encrypted.port).ask_closing("PING");
     }
-    let log = std::fs::read_to_string(encrypted.folder.path("log")).unwrap();
+    let log = larder_testing::read_log(encrypted.folder.path("log"));
     assert_eq!(log.matches("it does not speak TLS").count(), 1, "{log}");
     assert_eq!(encrypted.ask("PING"), "PONG");
 }
@@ -256,7 +256,7 @@ fn files_that_change_are_read_by_themselves_and_bad_ones_are_told_once() {
     until("it is told", || in_log(folder, "server.crt: there is no certificate in it"));
     // It looks once a second.
     std::thread::sleep(Duration::from_secs(3));
-    let log = std::fs::read_to_string(folder.path("log")).unwrap();
+    let log = larder_testing::read_log(folder.path("log"));
     assert_eq!(log.matches("there is no certificate in it").count(), 1, "{log}");
     assert!(trusting("other"), "the former stays");
     encrypted.authority.sign(folder, "server");

@@ -14,7 +14,7 @@ const FAST: [&str; 6] =
     ["--repl-diskless-sync-delay", "0", "--cluster-node-timeout", "3000", "--appendonly", "yes"];
 
 fn log(folder: &Folder, port: u16) -> String {
-    fs::read_to_string(folder.path(&format!("{port}/log"))).unwrap()
+    larder_testing::read_log(folder.path(&format!("{port}/log")))
 }
 
 /// A replica refuses to shut down while it rewrites its append-only file after a full sync.

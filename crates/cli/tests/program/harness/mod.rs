@@ -8,7 +8,6 @@ pub mod operated;
 pub mod tls;
 pub mod web;
 
-use std::fs;
 use std::process::{Command, Output, Stdio};
 
 use larder_testing::{Folder, Server, Setup, until};
@@ -38,7 +37,7 @@ pub fn launch_exactly(program: &str, args: &[&str], port: u16) -> Server {
 
 /// Whether the log of the server in the folder has these words.
 pub fn in_log(folder: &Folder, words: &str) -> bool {
-    fs::read_to_string(folder.path("log")).unwrap().contains(words)
+    larder_testing::read_log(folder.path("log")).contains(words)
 }
 
 /// Waits until the backlog holds fewer bytes. A replica that has left keeps its part until its thread has ended.
