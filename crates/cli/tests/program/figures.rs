@@ -79,6 +79,8 @@ fn each_command_of_a_script_is_sampled_like_any_other() {
 fn the_charts_count_every_request_across_a_reset_of_the_statistics() {
     let web = Web::start(&[]);
     let mut client = web.server.connect();
+    // The workers serve a moment before the recorder has started.
+    until("there is a sample", || client.ask("INFO history").text().trim().lines().count() > 1);
     for _ in 0..3 {
         client.pipeline(vec!["GET missing"; 1000]);
         client.ask("CONFIG RESETSTAT");

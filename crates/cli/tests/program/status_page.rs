@@ -290,9 +290,12 @@ fn the_page_of_a_node_without_its_majority_names_no_key() {
     let line = format!("cluster user set --yes {} app on >pw ~* +@all", nodes[0].address());
     assert!(run(&line.split(' ').collect::<Vec<_>>()).status.success());
     nodes[0].ask("SET {b}private 1");
-    let names_it = || get(ports[0], "/api/status").1.contains("{b}private");
+    let names_it = || {
+        let status = serde_json::from_str(&get(ports[0], "/api/status").1).unwrap();
+        !keys(&status, "big").is_empty()
+    };
     until("the key is listed", names_it);
     nodes.truncate(1);
     until("it serves no key", || nodes[0].ask_any("GET b").is_error("CLUSTERDOWN"));
-    assert!(!names_it());
+    until("the page lists none", || !names_it());
 }
