@@ -154,7 +154,12 @@ fn each_failover_is_shown_once_after_restarts_and_a_dead_node_is_named() {
         let status = json(port, "/api/status");
         list(&status["events"]).iter().filter(|event| event["kind"] == "failover").count()
     };
-    let has_sample = |port| list(&json(port, "/api/history")).iter().any(|it| it["lacks"] == 0);
+    // A sample from the time when the cluster was forming rightly expects fewer nodes.
+    let formed = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis();
+    let is_later =
+        |point: &&serde_json::Value| u128::from(point["time"].as_u64().unwrap()) > formed;
+    let has_sample =
+        |port| list(&json(port, "/api/history")).iter().filter(is_later).any(|it| it["lacks"] == 0);
     until("all nodes record", || has_sample(ports[0]));
     for (count, promoted) in (1..).zip([1, 2, 0]) {
         // A request also makes a node that has just started look at the cluster.
@@ -177,7 +182,7 @@ fn each_failover_is_shown_once_after_restarts_and_a_dead_node_is_named() {
     cluster.nodes[0].kill().unwrap();
     let points = json(ports[1], "/api/history");
     let dead = cluster[0].address();
-    assert!(list(&points).iter().all(|point| point["lacks"] != 0), "{points}");
+    assert!(list(&points).iter().filter(is_later).all(|point| point["lacks"] != 0), "{points}");
     assert!(list(&points).last().unwrap()["lacking"].to_string().contains(&dead), "{points}");
     let screen = tool(&["top", &cluster[1].address()]);
     assert!(screen.contains("without 1 not answering"), "{screen}");
