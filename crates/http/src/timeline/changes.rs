@@ -13,7 +13,7 @@ use super::{Event, Kind, Timeline};
 /// Moves between the same nodes are one event while they follow each other within this time.
 const SAME_MOVE_MS: u64 = 60_000;
 
-/// Who serves what, at one moment.
+/// The roles of the nodes and the owners of the slots, at one moment.
 #[derive(Clone, Debug)]
 pub enum Topology {
     /// The routing table of a cluster node.

@@ -269,7 +269,7 @@ impl World {
     }
 
     /// Whether a majority of the keepers can still vouch for a replica. The machine `lost` has forgotten that it was in sync, and
-    /// one that has been down for all that time never knew. Nobody vouches for one that has long lacked a write.
+    /// one that has been down for all that time never knew. No keeper vouches for a replica that has long lacked a write.
     fn has_witnesses(&self, replica: usize, lost: usize) -> bool {
         let this = &self.machines[replica];
         let Some((process, shard)) = this.running().zip(this.shard) else { return true };
