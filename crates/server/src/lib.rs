@@ -26,6 +26,7 @@ pub use larder_config as config;
 pub use larder_engine::{
     blocking, by_slot, events, execution, pubsub, request, tracking, versions,
 };
+pub use larder_store::keyspace::spare_slot_bytes;
 pub use server::Server;
 
 #[cfg(test)]

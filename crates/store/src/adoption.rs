@@ -31,7 +31,7 @@ impl Keyspace {
                 let (Some(ours), Some(mut theirs)) = places else {
                     unreachable!("both keyspaces have the same databases")
                 };
-                let mut ours = ours.lock();
+                let mut ours = ours.with(crate::lock::Brief::lock);
                 ours.table = take(&mut theirs.table);
                 ours.volatile = take(&mut theirs.volatile);
                 ours.calendar = theirs.calendar.take();

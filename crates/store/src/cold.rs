@@ -21,6 +21,9 @@ pub use self::moving::{Admission, Presence, Sweep};
 /// Stubs that a reader of many values sorts together. The more there are, the more of them are neighbours on disk.
 pub(crate) const SORTED_TOGETHER: usize = 32 << 10;
 
+/// From this size on, a string goes to disk and comes back without a copy.
+pub const SHARED_BYTES_MIN: usize = 1 << 20;
+
 static SOURCE: OnceLock<Arc<dyn Source>> = OnceLock::new();
 
 /// Why a cold value is not available.
@@ -76,7 +79,7 @@ pub trait Source: Send + Sync {
         &self,
         key: &[u8],
         address: Address,
-        take: &mut dyn FnMut(&[u8]),
+        take: &mut dyn FnMut(&Arc<Vec<u8>>),
     ) -> Result<(), Unreadable>;
 
     /// Reads the values of many entries, which are sorted by address, and returns a result for each.

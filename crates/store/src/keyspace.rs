@@ -8,10 +8,14 @@
 mod counting;
 mod evictable;
 mod placement;
+mod slots;
 pub mod subscribers;
 pub mod tags;
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, Ordering};
+use std::collections::BTreeSet;
+use std::sync::atomic::{
+    AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering,
+};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -22,6 +26,8 @@ use larder_base::slot::Slot;
 use larder_base::time::Millis;
 use parking_lot::Mutex;
 
+pub use self::slots::spare_slot_bytes;
+use self::slots::{DENSE_BYTES, Found, Slots};
 use self::subscribers::{BulkChange, Subscriber};
 use self::tags::Tags;
 use crate::eviction::adaptive::Adaptive;
@@ -95,6 +101,11 @@ pub struct SlotData {
 }
 
 impl SlotData {
+    /// Whether it is as good as a new one.
+    fn is_vacant(&self) -> bool {
+        self.table.is_unused() && self.interest == 0 && self.aside.is_none()
+    }
+
     /// Counts a record that has gained a deadline, or lost it. Returns the difference.
     pub(crate) fn count_deadline(&mut self, is_gained: bool) -> i64 {
         self.volatile = if is_gained { self.volatile + 1 } else { self.volatile - 1 };
@@ -113,20 +124,18 @@ struct Counter {
     volatile: counting::Part,
 }
 
-/// One database, its slots allocated at the first write.
+/// One database.
 #[derive(Default)]
 struct Database {
-    slots: OnceLock<Box<[Brief<SlotData>]>>,
+    slots: Slots,
     /// The slots that have keys.
     occupied: OnceLock<Box<AtomicSlotSet>>,
     counters: OnceLock<PerThread<Counter>>,
     /// Number of hashes that have fields with a deadline.
     expiring_hashes: AtomicI64,
-    /// A tick per slot: nothing in it is to be looked at before. Written under the slot's lock.
-    due: OnceLock<Box<[AtomicI64]>>,
-    /// `due` has changed since `earliest` was taken.
+    /// The tick at which a slot is due has changed since `earliest` was taken.
     has_new_due: AtomicBool,
-    /// The minimum of `due`, which spares the timer reading all of it ten times a second.
+    /// The minimum of those ticks, which spares the timer reading all of them ten times a second.
     earliest: Mutex<Option<Tick>>,
     /// The giants by all keys, and by the keys with a deadline.
     giants: Padded<[Brief<Option<Arc<Giants>>>; 2]>,
@@ -135,11 +144,10 @@ struct Database {
 impl Database {
     /// `None` if nothing in it has had a deadline.
     fn next_due(&self) -> Option<Tick> {
-        let due = self.due.get()?;
         let mut earliest = self.earliest.lock();
         if self.has_new_due.load(Ordering::SeqCst) {
             self.has_new_due.store(false, Ordering::SeqCst);
-            *earliest = due.iter().map(|due| Tick(due.load(Ordering::SeqCst))).min();
+            *earliest = self.slots.earliest();
         }
         *earliest
     }
@@ -168,6 +176,8 @@ pub struct Keyspace {
     /// Which physical database a logical one is: SWAPDB exchanges two entries.
     order: Vec<AtomicU8>,
     databases: Vec<Database>,
+    /// How many of them, apart from the first, have their slots in the dense form.
+    further_dense: AtomicUsize,
     /// How many databases clients see. The shadow database lies behind them.
     visible: usize,
     /// The [`Interest`] in all slots.
@@ -211,6 +221,7 @@ impl Keyspace {
             hasher,
             order: (0..=u8::MAX).map(physical).map(AtomicU8::new).collect(),
             databases: (0..=u8::MAX).take(visible + 1).map(|_| Database::default()).collect(),
+            further_dense: AtomicUsize::new(0),
             visible,
             interest: AtomicU8::new(0),
             subscribers: ReadMostly::default(),
@@ -346,16 +357,14 @@ impl Keyspace {
     }
 
     fn swap_interest(&self, a: DbIndex, b: DbIndex) {
-        let has_any = |db| {
-            self.slots(db).is_some_and(|slots| slots.iter().any(|slot| slot.lock().interest != 0))
+        let wanted = |db| {
+            let has_interest =
+                move |slot: &u16| self.lock(db, *slot).is_some_and(|it| it.interest != 0);
+            self.slot_numbers(db).filter(has_interest)
         };
-        if !has_any(a) && !has_any(b) {
-            return;
-        }
-        for slot in (0..Slot::COUNT).filter_map(|slot| u16::try_from(slot).ok()) {
-            let places = (self.slot_for_command(a, slot), self.slot_for_command(b, slot));
-            if let (Some(one), Some(other)) = places {
-                let (mut one, mut other) = (one.lock(), other.lock());
+        for slot in wanted(a).chain(wanted(b)).collect::<BTreeSet<_>>() {
+            let lock = |db| Some(self.slot_for_command(db, slot)?.with(Brief::lock));
+            if let (Some(mut one), Some(mut other)) = (lock(a), lock(b)) {
                 std::mem::swap(&mut one.interest, &mut other.interest);
                 // Caches know keys without databases.
                 let cached = (one.interest | other.interest) & Interest::TRACKED.0;
@@ -389,27 +398,35 @@ impl Keyspace {
     /// The slots of a database, to fetch from them what is needed soon.
     #[inline]
     pub fn ahead(&self, db: DbIndex) -> Ahead<'_> {
-        Ahead { slots: self.slots(db).unwrap_or(&[]) }
+        Ahead { slots: self.database(db).map_or(&[], |it| it.slots.dense()) }
     }
 
     /// Fetches all of a slot's head into the cache.
     #[inline]
     pub fn prefetch_head(&self, db: DbIndex, slot: u16) {
-        if let Some(slot) = self.slots(db).and_then(|slots| slots.get(usize::from(slot))) {
+        if let Some(slot) = self.dense_slot(db, slot) {
             prefetch_ends(slot);
         }
     }
 
-    /// Locks a slot if it is free at once; `None` also while the database was never written to or does not exist.
+    /// Locks a slot if it is free at once; `None` also if it is not in use.
     #[inline(always)]
     pub(crate) fn try_lock(&self, db: DbIndex, slot: u16) -> Option<SlotGuard<'_>> {
-        self.slots(db)?.get(usize::from(slot))?.try_lock()
+        match self.dense_slot(db, slot) {
+            Some(place) => place.try_lock(),
+            None => self.try_lock_sparse(db, slot),
+        }
     }
 
-    /// Locks a slot; `None` while the database was never written to or does not exist.
+    #[cold]
+    fn try_lock_sparse(&self, db: DbIndex, slot: u16) -> Option<SlotGuard<'_>> {
+        self.find(db, slot)?.with(Brief::try_lock)
+    }
+
+    /// Locks a slot; `None` if it is not in use.
     #[inline]
     pub(crate) fn lock(&self, db: DbIndex, slot: u16) -> Option<SlotGuard<'_>> {
-        self.slots(db)?.get(usize::from(slot)).map(Brief::lock)
+        Some(self.find(db, slot)?.with(Brief::lock))
     }
 
     /// From now on the caller may lock slots in any order, keep them and wait for the next ([`View::lock_further`](crate::View::lock_further)),
@@ -429,28 +446,44 @@ impl Keyspace {
 
     /// Whether long work holds a slot.
     pub fn is_held_long(&self, db: DbIndex, slot: u16) -> bool {
-        self.slots(db)
-            .and_then(|slots| slots.get(usize::from(slot)))
-            .is_some_and(crate::lock::is_held_long)
+        self.find(db, slot).is_some_and(|found| found.with(crate::lock::is_held_long))
     }
 
     /// Whether a slot is free, or will be as soon as a command has ended.
     pub fn is_free_soon(&self, db: DbIndex, slot: u16) -> bool {
-        let place = self.slots(db).and_then(|slots| slots.get(usize::from(slot)));
-        place.is_none_or(|place| !place.is_locked() || place.try_lock_for(BRIEFLY).is_some())
+        let is_free =
+            |place: &Brief<_>| !place.is_locked() || place.try_lock_for(BRIEFLY).is_some();
+        self.find(db, slot).is_none_or(|found| found.with(is_free))
     }
 
-    /// A slot to lock, allocating the database if need be.
+    /// A slot to lock, which is created if need be.
     #[inline]
-    pub(crate) fn slot_for_command(&self, db: DbIndex, slot: u16) -> Option<&Brief<SlotData>> {
-        let database = self.database(db)?;
-        let slots = database.slots.get_or_init(|| {
-            // All at once: whoever looks at the memory in use sees one step, not one more at the first deadline.
-            let _ = database.due.get_or_init(never_due);
-            let _ = database.counters.get_or_init(PerThread::default);
-            (0..Slot::COUNT).map(|_| Brief::new(SlotData::default())).collect()
-        });
-        slots.get(usize::from(slot))
+    pub(crate) fn slot_for_command(&self, db: DbIndex, slot: u16) -> Option<Found<'_>> {
+        self.physical_slot(self.physical(db), slot)
+    }
+
+    #[inline]
+    fn physical_slot(&self, db: DbIndex, slot: u16) -> Option<Found<'_>> {
+        let database = self.databases.get(usize::from(db.0))?;
+        database.slots.find_or_create(slot, || {
+            // All at once: whoever looks at the memory in use sees one step, not one more at the first key.
+            database.counters.get_or_init(PerThread::default);
+            // Most servers use database 0 and at most one other.
+            let order = Ordering::Relaxed;
+            db.0 == 0 || self.further_dense.compare_exchange(0, 1, order, order).is_ok()
+        })
+    }
+
+    /// Frees the unused slots of small databases. Large and busy ones get the dense form, for which all but the first may take
+    /// `bytes_max` together. One thread calls this about once a second, and holds no slot.
+    pub fn review_slots(&self, bytes_max: usize) {
+        for Database { slots, occupied, .. } in &self.databases {
+            let is_worth_it = slots.review(occupied.get().map_or(0, |it| it.count()));
+            let has_room = self.further_dense.load(Ordering::Relaxed) < bytes_max / DENSE_BYTES;
+            if is_worth_it && has_room && slots.make_dense() {
+                self.further_dense.fetch_add(1, Ordering::Relaxed);
+            }
+        }
     }
 
     #[inline]
@@ -510,16 +543,15 @@ impl Keyspace {
         self.databases.get(usize::from(db.0))?.occupied_from(from)
     }
 
-    /// Locks a slot of a physical database; `None` while it was never written to.
+    /// Locks a slot of a physical database, and creates it if need be.
     pub(crate) fn lock_physical(&self, db: DbIndex, slot: u16) -> Option<SlotGuard<'_>> {
-        let slots = self.databases.get(usize::from(db.0))?.slots.get()?;
-        slots.get(usize::from(slot)).map(Brief::lock)
+        Some(self.physical_slot(db, slot)?.with(Brief::lock))
     }
 
-    /// Locks a slot of a physical database, unless it is held for longer than commands take.
+    /// Locks a slot of a physical database, unless it is not in use, or is held for longer than commands take.
     pub(crate) fn lock_physical_soon(&self, db: DbIndex, slot: u16) -> Option<SlotGuard<'_>> {
-        let slots = self.databases.get(usize::from(db.0))?.slots.get()?;
-        slots.get(usize::from(slot))?.try_lock_for(BRIEFLY)
+        let found = self.databases.get(usize::from(db.0))?.slots.find(slot)?;
+        found.with(|place| place.try_lock_for(BRIEFLY))
     }
 
     #[inline]
@@ -563,9 +595,7 @@ impl Keyspace {
         let [group, ..] = hash.to_le_bytes();
         let calendar = data.calendar.get_or_insert_with(|| Box::new(Calendar::EMPTY));
         calendar.note(1 << (group % 32), tick, now);
-        if let Some(due) = database.due.get_or_init(never_due).get(usize::from(slot))
-            && tick.0 < due.load(Ordering::Relaxed)
-        {
+        if database.slots.find(slot).is_some_and(|it| tick.0 < it.due().load(Ordering::Relaxed)) {
             self.set_due(db, slot, tick);
         }
     }
@@ -573,8 +603,8 @@ impl Keyspace {
     /// Nothing in a slot is due before this tick. Under the slot's lock.
     pub(crate) fn set_due(&self, db: DbIndex, slot: u16, tick: Tick) {
         let database = self.locked_database(db);
-        if let Some(due) = database.due.get().and_then(|due| due.get(usize::from(slot))) {
-            due.store(tick.0, Ordering::SeqCst);
+        if let Some(found) = database.slots.find(slot) {
+            found.due().store(tick.0, Ordering::SeqCst);
         }
         // A store for every deadline would move the cache line between the workers. If the flag is still set, the reader has
         // yet to clear it, and then sees the tick.
@@ -585,18 +615,12 @@ impl Keyspace {
 
     /// When something in a slot is to be looked at.
     pub(crate) fn due(&self, db: DbIndex, slot: u16) -> Tick {
-        let due = self.database(db).and_then(|database| database.due.get());
-        let due = due.and_then(|due| due.get(usize::from(slot)));
-        due.map_or(Tick::NEVER, |due| Tick(due.load(Ordering::Relaxed)))
+        self.find(db, slot).map_or(Tick::NEVER, |it| Tick(it.due().load(Ordering::Relaxed)))
     }
 
     /// The slots at or after `from` that may hold something to be looked at by this tick, ascending.
     pub fn due_from(&self, db: DbIndex, from: u16, cut: Tick) -> impl Iterator<Item = u16> {
-        let due = self.database(db).and_then(|database| database.due.get());
-        let rest = due.and_then(|due| due.get(usize::from(from)..)).unwrap_or(&[]);
-        (from..u16::MAX)
-            .zip(rest)
-            .filter_map(move |(slot, due)| (due.load(Ordering::Relaxed) <= cut.0).then_some(slot))
+        self.database(db).into_iter().flat_map(move |it| it.slots.due_from(from, cut))
     }
 
     /// The tick at which something is to be looked at next, in any database.
@@ -653,9 +677,21 @@ impl Keyspace {
         usize::try_from(counting::total(|| counters.used().map(&field))).unwrap_or(usize::MAX)
     }
 
+    /// The slots that are in use, ascending. They may be empty.
+    pub(crate) fn slot_numbers(&self, db: DbIndex) -> impl Iterator<Item = u16> {
+        self.database(db).into_iter().flat_map(|it| it.slots.numbers())
+    }
+
+    /// A slot, if it is in use.
     #[inline]
-    pub(crate) fn slots(&self, db: DbIndex) -> Option<&[Brief<SlotData>]> {
-        self.database(db)?.slots.get().map(|slots| &**slots)
+    pub(crate) fn find(&self, db: DbIndex, slot: u16) -> Option<Found<'_>> {
+        self.database(db)?.slots.find(slot)
+    }
+
+    /// A slot, if its database has the dense form.
+    #[inline(always)]
+    pub(crate) fn dense_slot(&self, db: DbIndex, slot: u16) -> Option<&Brief<SlotData>> {
+        self.database(db)?.slots.dense().get(usize::from(slot))
     }
 
     #[inline]
@@ -672,7 +708,7 @@ impl Keyspace {
 }
 
 /// Fetches into the cache what a command will touch: each step needs what the one before fetched, and finds nothing while
-/// somebody holds the slot.
+/// somebody holds the slot, or in a sparse database.
 #[derive(Clone, Copy)]
 pub struct Ahead<'k> {
     slots: &'k [Brief<SlotData>],
@@ -725,10 +761,6 @@ impl<'k> Ahead<'k> {
     pub(crate) fn try_lock(self, at: Located) -> Option<SlotGuard<'k>> {
         self.slots.get(usize::from(at.slot))?.try_lock()
     }
-}
-
-fn never_due() -> Box<[AtomicI64]> {
-    (0..Slot::COUNT).map(|_| AtomicI64::new(i64::MAX)).collect()
 }
 
 fn signed(count: usize) -> i64 {

@@ -566,7 +566,7 @@ impl Snapshot {
         let next_slot = || self.unwalked.take(keyspace).map(|(db, slot)| (db, slot, 0));
         let Some((physical, slot, bucket)) = self.in_slot.or_else(next_slot) else { return false };
         let Some(mut data) = keyspace.lock_physical(physical, slot) else {
-            unreachable!("a database that has had keys keeps its slots")
+            unreachable!("a stored database has every slot")
         };
         mark_as_step(&data);
         let saved = keyspace.snapshots().lanes().saved();

@@ -578,7 +578,7 @@ fn nobody_waits_for_a_long_value_to_be_written_down() {
         let Item::Record(_, record) = &item else { panic!("{:?}", taken.all) };
         let (key, bytes) = (record.key().to_vec(), record.memory_usage());
         let slot = keyspace.slot_for_command(DbIndex(0), keyspace.locate(&key).slot);
-        assert!(slot.expect("a slot").try_lock().is_some());
+        assert!(slot.expect("a slot").with(|it| it.try_lock().is_some()));
         // What goes at this moment is there for the snapshot alone, until it is written down.
         let before = keyspace.snapshot_bytes();
         assert!(before < 1000, "{before}");
@@ -665,7 +665,7 @@ fn nobody_waits_for_long_members_to_be_written_down() {
         let slots = (0..5).map(|key| keyspace.locate(&name(key)).slot);
         let mut slots = slots.filter_map(|slot| keyspace.slot_for_command(DbIndex(0), slot));
         if let Item::Record(_, record) | Item::Member(record, _) = &item
-            && !slots.all(|slot| slot.try_lock().is_some())
+            && !slots.all(|slot| slot.with(|it| it.try_lock().is_some()))
         {
             locked += record.memory_usage();
         }

@@ -83,6 +83,11 @@ impl Table {
         self.len == 0
     }
 
+    /// Whether it has no record, and no walk holds it.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.len == 0 && self.held == 0
+    }
+
     /// Where the record with this key is.
     #[inline(always)]
     pub fn find(&self, hash: u64, key: &[u8]) -> Option<Place> {

@@ -13,7 +13,9 @@
 //! Numbers are little-endian. The checksum also covers the segment's serial number and the entry's offset, so a valid entry
 //! in the wrong place counts as damaged.
 
+use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 
 use twox_hash::XxHash3_64;
 
@@ -21,6 +23,8 @@ use twox_hash::XxHash3_64;
 pub const BLOCK: usize = 4096;
 /// Bytes before the key.
 pub const HEAD: usize = 17;
+/// A shared value is written in pieces of this size.
+const PIECE_BYTES: usize = 1 << 20;
 const MARKER: u8 = 0xc7;
 const CHECKSUM_AT: usize = 9;
 
@@ -49,22 +53,37 @@ pub struct Entry<'a> {
 pub struct Batch {
     bytes: Vec<u8>,
     spans: Vec<Range<usize>>,
+    /// The value of its only entry, if `bytes` has only the head and the key.
+    shared: Option<Arc<Vec<u8>>>,
 }
 
 impl Batch {
+    /// A batch of one entry, whose value is not copied. It takes no further entries.
+    pub fn of_shared(key: &[u8], value: Arc<Vec<u8>>) -> Batch {
+        let mut batch = Batch::default();
+        batch.begin_entry(key, value.len());
+        batch.spans.push(0..batch.bytes.len() + value.len());
+        Batch { shared: Some(value), ..batch }
+    }
+
     /// Adds an entry whose value is these parts in a row. Key and value must each be shorter than 4 GiB.
     pub fn push(&mut self, key: &[u8], value: &[&[u8]]) {
+        assert!(self.shared.is_none(), "a shared value is alone in its batch");
         self.bytes.truncate(self.len());
         let start = self.bytes.len();
+        self.begin_entry(key, value.iter().map(|part| part.len()).sum());
+        value.iter().for_each(|part| self.bytes.extend_from_slice(part));
+        self.spans.push(start..self.bytes.len());
+    }
+
+    fn begin_entry(&mut self, key: &[u8], value_len: usize) {
         self.bytes.push(MARKER);
-        for len in [key.len(), value.iter().map(|part| part.len()).sum()] {
+        for len in [key.len(), value_len] {
             let Ok(len) = u32::try_from(len) else { unreachable!("the caller bounds its entries") };
             self.bytes.extend_from_slice(&len.to_le_bytes());
         }
         self.bytes.extend_from_slice(&[0; HEAD - CHECKSUM_AT]);
         self.bytes.extend_from_slice(key);
-        value.iter().for_each(|part| self.bytes.extend_from_slice(part));
-        self.spans.push(start..self.bytes.len());
     }
 
     /// The bytes of its entries.
@@ -80,7 +99,10 @@ impl Batch {
     /// Its entries, in the order in which they were added.
     pub fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
         self.spans.iter().map(|span| {
-            let entry = self.bytes.get(span.clone()).and_then(split);
+            let entry = match &self.shared {
+                Some(value) => self.bytes.get(HEAD..).map(|key| Entry { key, value }),
+                None => self.bytes.get(span.clone()).and_then(split),
+            };
             entry.unwrap_or_else(|| unreachable!("a batch holds whole entries"))
         })
     }
@@ -89,17 +111,33 @@ impl Batch {
         &self.spans
     }
 
-    /// The bytes to write at this offset of this segment.
-    pub(crate) fn seal(&mut self, serial: u64, base: u64) -> &[u8] {
-        for span in &self.spans {
-            let Some(bytes) = self.bytes.get_mut(span.clone()) else { continue };
-            let sum = split(bytes).map(|it| checksum(it, bytes, serial, base + span.start as u64));
-            if let (Some(sum), Some(place)) = (sum, bytes.get_mut(CHECKSUM_AT..HEAD)) {
-                place.copy_from_slice(&sum.to_le_bytes());
-            }
+    /// Passes its bytes for this offset of this segment to `write`, in whole blocks, each piece with its offset.
+    pub(crate) fn write(
+        &mut self,
+        (serial, base): (u64, u64),
+        mut write: impl FnMut(u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let offsets = self.spans.iter().map(|span| base + span.start as u64);
+        let sums: Vec<u64> =
+            self.entries().zip(offsets).map(|(it, offset)| checksum(it, serial, offset)).collect();
+        for (span, sum) in self.spans.iter().zip(sums) {
+            let place = self.bytes.split_at_mut(span.start + CHECKSUM_AT).1;
+            place.split_at_mut(HEAD - CHECKSUM_AT).0.copy_from_slice(&sum.to_le_bytes());
         }
-        self.bytes.resize(self.len().next_multiple_of(BLOCK), 0);
-        &self.bytes
+        let Some(value) = &self.shared else {
+            self.bytes.resize(self.len().next_multiple_of(BLOCK), 0);
+            return write(base, &self.bytes);
+        };
+        let (mut pending, mut offset) = (self.bytes.clone(), base);
+        for piece in value.chunks(PIECE_BYTES) {
+            pending.extend_from_slice(piece);
+            let whole = pending.len() / BLOCK * BLOCK;
+            write(offset, pending.split_at(whole).0)?;
+            pending.drain(..whole);
+            offset += whole as u64;
+        }
+        pending.resize(pending.len().next_multiple_of(BLOCK), 0);
+        write(offset, &pending)
     }
 }
 
@@ -113,7 +151,7 @@ pub fn claimed_len(bytes: &[u8]) -> Option<usize> {
 pub fn decode(bytes: &[u8], serial: u64, offset: u64) -> Option<Entry<'_>> {
     let entry = split(bytes)?;
     let stored = u64::from_le_bytes(*bytes.get(CHECKSUM_AT..)?.first_chunk()?);
-    (stored == checksum(entry, bytes, serial, offset)).then_some(entry)
+    (stored == checksum(entry, serial, offset)).then_some(entry)
 }
 
 fn lengths(bytes: &[u8]) -> Option<(usize, usize)> {
@@ -127,7 +165,7 @@ fn split(bytes: &[u8]) -> Option<Entry<'_>> {
     (value.len() == value_len).then_some(Entry { key, value })
 }
 
-fn checksum(entry: Entry<'_>, bytes: &[u8], serial: u64, offset: u64) -> u64 {
-    let place = [serial, offset, entry.key.len() as u64].map(u64::to_le_bytes);
-    XxHash3_64::oneshot(place.as_flattened()) ^ XxHash3_64::oneshot(bytes.split_at(HEAD).1)
+fn checksum(entry: Entry<'_>, serial: u64, offset: u64) -> u64 {
+    let place = [serial, offset, XxHash3_64::oneshot(entry.key)].map(u64::to_le_bytes);
+    XxHash3_64::oneshot(place.as_flattened()) ^ XxHash3_64::oneshot(entry.value)
 }

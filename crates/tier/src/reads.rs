@@ -37,7 +37,7 @@ pub struct Read {
     /// When it was asked for.
     pub asked: u64,
     begun: AtomicU64,
-    result: OnceLock<Result<Vec<u8>, ReadError>>,
+    result: OnceLock<Result<Arc<Vec<u8>>, ReadError>>,
     waiters: Mutex<Vec<Waiter>>,
     reads: Arc<Reads>,
 }
@@ -154,7 +154,7 @@ impl Reads {
 
 impl Read {
     /// The value, or why there is none. `None` while the read is unfinished.
-    pub fn result(&self) -> Option<&Result<Vec<u8>, ReadError>> {
+    pub fn result(&self) -> Option<&Result<Arc<Vec<u8>>, ReadError>> {
         self.result.get()
     }
 
@@ -173,7 +173,7 @@ impl Read {
     }
 
     fn conclude(&self, result: Result<Vec<u8>, ReadError>) -> bool {
-        let is_first = self.result.set(result).is_ok();
+        let is_first = self.result.set(result.map(Arc::new)).is_ok();
         if is_first {
             self.reads.unfinished_bytes.fetch_sub(self.cost(), Relaxed);
             let waiters = std::mem::take(&mut *self.waiters.lock());

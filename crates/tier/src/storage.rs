@@ -29,7 +29,8 @@ const SPARSE_PERCENT: u64 = 50;
 const SPARSE_IN_NEED_PERCENT: u64 = 95;
 /// The usual size of a write, and of a read of compaction.
 const PIECE_BYTES: u64 = 1 << 20;
-const VALUE_BYTES_MAX: u64 = 16 << 20;
+/// A larger batch gets a segment of its own, which is never worth compacting, unless that would make too many files.
+const SHARING_BYTES_MAX: u64 = 16 << 20;
 
 /// Why a batch was not written.
 #[derive(Debug)]
@@ -185,9 +186,12 @@ impl Storage {
         to_usize((self.segment_bytes() / 2).min(PIECE_BYTES))
     }
 
-    /// The most that a key and its value may take together. The reserve must have room to move them.
+    /// The most that a key and its value may take together, beside the entries that are live now.
     pub fn entry_bytes_max(&self) -> usize {
-        to_usize((2 * self.segment_bytes()).min(VALUE_BYTES_MAX))
+        let (Usage { limit, live, .. }, segment_bytes) = (self.usage(), self.segment_bytes());
+        // Compaction leaves a twentieth of garbage, and the open segments.
+        let taken = live + live / 19 + (RESERVED_SEGMENTS + 2) * segment_bytes;
+        to_usize(limit.saturating_sub(taken).max(2 * segment_bytes).min(SEGMENT_BYTES_MAX))
     }
 
     fn segment_bytes(&self) -> u64 {
@@ -262,10 +266,26 @@ impl Storage {
         ceiling: u64,
     ) -> Result<Placed, WriteError> {
         let len = batch.len().next_multiple_of(BLOCK) as u64;
-        let mut stream = stream.lock();
+        let shared_max = SHARING_BYTES_MAX.max(self.limit.load(Relaxed) / SEGMENTS_USUAL_MAX);
+        if len <= shared_max.min(self.segment_bytes()) {
+            return self.write_to(&mut stream.lock(), batch, ceiling);
+        }
+        let mut own = None;
+        let placed = self.write_to(&mut own, batch, ceiling);
+        close_if(&mut own, |_| true);
+        placed
+    }
+
+    fn write_to(
+        &self,
+        stream: &mut Option<Arc<Segment>>,
+        batch: &mut Batch,
+        ceiling: u64,
+    ) -> Result<Placed, WriteError> {
+        let len = batch.len().next_multiple_of(BLOCK) as u64;
         let grown = |files: u64| Some(files + len).filter(|files| *files <= ceiling);
         self.files.fetch_update(SeqCst, SeqCst, grown).map_err(|_| WriteError::NoRoom)?;
-        close_if(&mut stream, |open| {
+        close_if(stream, |open| {
             open.size.load(Relaxed) + len > self.segment_bytes() || open.is_suspect.load(Relaxed)
         });
         let segment = match stream.clone().map_or_else(|| self.create(), Ok) {
@@ -276,12 +296,15 @@ impl Storage {
             }
         };
         let base = segment.size.fetch_add(len, SeqCst);
-        self.writing.fetch_add(len, Relaxed);
-        let written = segment.file.write_at(base, batch.seal(segment.serial, base));
-        self.writing.fetch_sub(len, Relaxed);
+        let written = batch.write((segment.serial, base), |offset, bytes| {
+            self.writing.fetch_add(bytes.len() as u64, Relaxed);
+            let written = segment.file.write_at(offset, bytes);
+            self.writing.fetch_sub(bytes.len() as u64, Relaxed);
+            written
+        });
         if let Err(error) = written {
             // Nothing may follow bytes of unknown content.
-            close_if(&mut stream, |_| true);
+            close_if(stream, |_| true);
             return Err(WriteError::Disk(error));
         }
         let addresses =
@@ -448,8 +471,8 @@ impl Location {
 
     /// Reads the values of these keys at once. Each location must be [near](Self::is_near) the one before it.
     pub fn read_run(run: &[(Location, &[u8])]) -> Vec<Result<Vec<u8>, ReadError>> {
-        let (Some((first, _)), Some((last, _))) = (run.first(), run.last()) else {
-            return Vec::new();
+        let [(first, _), .., (last, _)] = run else {
+            return run.iter().map(|(location, key)| location.read(key)).collect();
         };
         let start = first.address.offset;
         let len = last.address.offset + last.address.len - start;
@@ -488,7 +511,7 @@ impl Compaction {
         }
         let mut bytes = segment.read(start, to_usize(left.min(PIECE_BYTES)))?;
         if let Some(len) = entry::claimed_len(&bytes).filter(|len| *len > bytes.len()) {
-            if len as u64 > left.min(VALUE_BYTES_MAX + BLOCK as u64) {
+            if len as u64 > left {
                 return Err(ReadError::Damaged);
             }
             bytes = segment.read(start, len)?;

@@ -193,7 +193,10 @@ fn waiters_share_a_read_and_a_silent_disk_fails_it() {
     }
     let read = reads.next(|| 1);
     read.finish(read.location.read(&read.key), 50);
-    assert_eq!((read.result(), Arc::strong_count(&signal)), (Some(&Ok(b"one".to_vec())), 2));
+    assert_eq!(
+        (read.result(), Arc::strong_count(&signal)),
+        (Some(&Ok(Arc::new(b"one".to_vec()))), 2)
+    );
     assert_eq!((reads.fail_overdue(120, 100), reads.fail_overdue(160, 100)), (0, 1));
     assert_eq!(Arc::strong_count(&signal), 1);
     assert!(first.failure().is_none() && second.failure().is_some());
@@ -228,4 +231,22 @@ fn one_request_at_a_time_exceeds_the_bound_on_reads() {
     assert_eq!(read(&mut second, 12..20, LATER), 8, "its client has stalled");
     drop(second);
     assert_eq!(read(&mut third, 21..30, LATER), 9);
+}
+
+#[test]
+fn a_shared_value_of_any_size_that_fits_is_read_back_and_never_compacted() {
+    let mut model = Model::new(16 << 20);
+    let value: Arc<Vec<u8>> = Arc::new((0..=250).cycle().take((5 << 20) + 7).collect());
+    for key in 0..2u16 {
+        assert!(model.storage.entry_bytes_max() > value.len());
+        model.put([(10 + key, vec![1; 100])]).unwrap();
+        let mut batch = Batch::of_shared(&key.to_be_bytes(), Arc::clone(&value));
+        let placed = model.storage.append(&mut batch).unwrap();
+        model.adopt(&batch, &placed.addresses);
+    }
+    assert!(model.storage.entry_bytes_max() < value.len());
+    model.check();
+    model.remove(&0u16.to_be_bytes());
+    assert!(!model.compact());
+    assert_eq!(model.storage.usage().segments, 2);
 }

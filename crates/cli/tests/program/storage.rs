@@ -282,6 +282,21 @@ fn a_snapshot_keeps_the_cold_values_of_its_cut() {
 }
 
 #[test]
+fn values_larger_than_a_segment_move_to_disk_and_their_space_returns() {
+    const LEN: usize = 17 << 20;
+    let folder = Folder::new("tier-large");
+    let server = tiered(&folder, &["--maxstorage", "128mb"]);
+    fill(&server, 0..2, 0, LEN);
+    server.ask("DEBUG STORAGE SPILL");
+    until("both are on disk", || server.figure("used_memory") < LEN as u64);
+    verify(&server, 0..2, 0, LEN);
+    assert_eq!(server.ask("APPEND k1 !"), i64::try_from(LEN + 1).unwrap());
+    verify(&server, 0..1, 0, LEN);
+    server.ask("DEL k0 k1");
+    until("the files are gone", || server.figure("storage_file_bytes") == 0);
+}
+
+#[test]
 fn space_returns_by_compaction_and_by_a_flush() {
     let folder = Folder::new("tier-space");
     let server = tiered(&folder, &["--maxstorage", "8mb"]);

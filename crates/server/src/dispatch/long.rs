@@ -66,7 +66,8 @@ pub(super) fn estimate(request: &Request<'_>, view: &View<'_>, omitted_max: usiz
     {
         estimate.nanos = 0;
     } else if estimate.nanos >= LONG_NANOS
-        && (INLINE_TEXT_MAX..omitted_max).contains(&estimate.bytes)
+        && estimate.bytes >= INLINE_TEXT_MAX
+        && (estimate.bytes < omitted_max || omitted_max > 0 && request.keys.len() == 1)
     {
         // The bytes stay, because a request that is still long copies its values on the other thread.
         estimate.nanos = nanos_without_large_values(request, view);

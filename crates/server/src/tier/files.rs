@@ -11,6 +11,7 @@ use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use larder_store::cold::SHARED_BYTES_MIN;
 use larder_tier::disk::{Disk, File};
 use larder_tier::entry::BLOCK;
 
@@ -177,7 +178,14 @@ impl File for Segment {
                 Err(error) => return Err(error),
             }
         }
-        Ok(room.get(skipped..filled.min(wanted)).unwrap_or_default().to_vec())
+        let value = skipped.min(filled)..filled.min(wanted);
+        if len < SHARED_BYTES_MIN {
+            return Ok(room.get(value).unwrap_or_default().to_vec());
+        }
+        let start = room.as_ptr().addr() - buffer.as_ptr().addr();
+        buffer.truncate(start + value.end);
+        buffer.drain(..start + value.start);
+        Ok(buffer)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {

@@ -238,7 +238,7 @@ impl Source for Runtime {
         &self,
         key: &[u8],
         address: Address,
-        take: &mut dyn FnMut(&[u8]),
+        take: &mut dyn FnMut(&Arc<Vec<u8>>),
     ) -> Result<(), Unreadable> {
         let location = self.storage.locate(address);
         let fetched = self.reads.find(&location);
@@ -252,7 +252,7 @@ impl Source for Runtime {
             read
         });
         let Some(result) = read.result() else { unreachable!("the read was waited for") };
-        result.as_deref().map(take).map_err(unreadable)
+        result.as_ref().map(take).map_err(unreadable)
     }
 
     fn read_sorted(&self, entries: &[(&[u8], Address)]) -> Vec<Result<Vec<u8>, Unreadable>> {

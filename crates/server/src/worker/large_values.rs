@@ -14,12 +14,13 @@ use crate::telemetry::stats::Stats;
 
 /// Lets the client's next request leave large values out of its reply, if [`send`] can follow directly.
 pub(super) fn allow_omitting(server: &Server, Client { connection, session }: &mut Client) {
-    // A link may edit a reply, and a value from the storage tier is only lent to the command.
-    if connection.replies.is_empty()
-        && session.via != Via::Link
-        && !server.node.engine.restrictions.has(Restriction::Tiered)
-    {
-        session.running.omitted.bytes_max = server.node.ledger.room_for_values();
+    // A link may edit a reply.
+    if connection.replies.is_empty() && session.via != Via::Link {
+        let omitted = &mut session.running.omitted;
+        omitted.bytes_max = server.node.ledger.room_for_values();
+        // A value from the storage tier belongs to the reply alone, and is charged only at the next review.
+        let is_tiered = server.node.engine.restrictions.has(Restriction::Tiered);
+        omitted.value_bytes_min = if is_tiered { larder_store::cold::SHARED_BYTES_MIN } else { 0 };
     }
 }
 

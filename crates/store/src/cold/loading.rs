@@ -1,6 +1,7 @@
 //! Turns stubs into readable records, one at a time or in bulk. The stubs stay where they are.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 use super::{SORTED_TOGETHER, Unreadable, source};
 use crate::record::{Readable, Record, RecordRef};
@@ -110,7 +111,7 @@ pub(crate) fn load_sorted<'a>(
     let values = source().read_sorted(&entries);
     assert_eq!(values.len(), stubs.len(), "no key is left out");
     for (at, ((record, stub), value)) in stubs.into_iter().zip(values).enumerate() {
-        match value.and_then(|bytes| record.thawed(stub, &bytes)) {
+        match value.and_then(|bytes| record.thawed(stub, &Arc::new(bytes))) {
             Ok(record) => record.as_ref().with_resident(|plain| see(at, Ok(plain))),
             Err(reason) => see(at, Err(reason)),
         }

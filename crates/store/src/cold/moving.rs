@@ -5,17 +5,20 @@
 //! those that score as badly as the worst third of the latest ones. Values thus reach the disk in the order of their slots,
 //! which is the order in which a snapshot reads them.
 
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use larder_base::time::Millis;
 use larder_tier::{Address, Batch, Entry};
 
+use super::SHARED_BYTES_MIN;
 use crate::cursor::Cursor;
 use crate::eviction::{self, Policy};
 use crate::keyspace::{DbIndex, Keyspace, Located};
 use crate::record::stub::Stub;
 use crate::record::{Record, RecordRef};
 use crate::settings::{EvictionBits, Settings};
+use crate::value::ValueRef;
 
 /// The latest scores from which the threshold is computed, and how often that happens.
 const SCORES: usize = 256;
@@ -45,6 +48,8 @@ pub struct Sweep {
     scores: Scores,
     /// The values of the present round that the admission allows.
     candidates: usize,
+    /// The large strings that have been chosen, with their keys. Each gets a batch of its own.
+    large: Vec<(Box<[u8]>, Weak<Vec<u8>>)>,
 }
 
 #[derive(Default)]
@@ -76,7 +81,7 @@ impl Sweep {
         batch: &mut Batch,
         bytes: usize,
     ) -> Option<usize> {
-        let Sweep { cursor, scores, candidates } = self;
+        let Sweep { cursor, scores, candidates, large } = self;
         let policy = match settings.eviction_bits {
             EvictionBits::LastAccess => Policy::LeastRecent,
             EvictionBits::Frequency => Policy::LeastFrequent,
@@ -85,6 +90,14 @@ impl Sweep {
         let moment = keyspace.moment(now);
         let keys = keyspace.stored_databases().map(|db| keyspace.len(db)).sum();
         while batch.len() < bytes {
+            if !large.is_empty() && !batch.is_empty() {
+                break;
+            }
+            if let Some((key, value)) = large.pop() {
+                let Some(value) = value.upgrade() else { continue };
+                *batch = Batch::of_shared(&key, value);
+                break;
+            }
             // The shadow database lies behind the others, and stays in memory.
             if cursor.database() >= keyspace.databases() {
                 *cursor = Cursor::default();
@@ -97,7 +110,7 @@ impl Sweep {
                 buckets < BUCKETS_TOGETHER
             };
             cursor.step(keyspace, may_go_on, |table, bucket| {
-                if batch.len() >= bytes {
+                if batch.len() >= bytes || !large.is_empty() {
                     // The next batch begins with this bucket.
                     return true;
                 }
@@ -122,7 +135,12 @@ impl Sweep {
                     *candidates += 1;
                     // A bucket of large values must not make a batch of any size.
                     if is_due && batch.len() < 2 * bytes {
-                        batch.push(record.key(), &record.flat()?.parts());
+                        match record.value() {
+                            Some(ValueRef::Text(text)) if text.len() >= SHARED_BYTES_MIN => {
+                                large.push((record.key().into(), Arc::downgrade(text)));
+                            }
+                            _ => batch.push(record.key(), &record.flat()?.parts()),
+                        }
                         if policy == Policy::Adaptive {
                             keyspace.adaptive().spilled(now, keys);
                         }
@@ -177,8 +195,8 @@ impl Keyspace {
         patience: Duration,
         see: impl FnOnce(Address) -> T,
     ) -> Presence<T> {
-        let Some(slot) = self.slot_for_command(db, at.slot) else { return Presence::Memory };
-        let Some(data) = slot.try_lock().or_else(|| slot.try_lock_for(patience)) else {
+        let Some(slot) = self.find(db, at.slot) else { return Presence::Memory };
+        let Some(data) = slot.with(|it| it.try_lock().or_else(|| it.try_lock_for(patience))) else {
             return Presence::Busy;
         };
         let stub = data.table.find(at.hash, key).and_then(|place| data.table.at(place).stub());

@@ -45,9 +45,9 @@ impl Source for Tier {
         &self,
         key: &[u8],
         address: Address,
-        take: &mut dyn FnMut(&[u8]),
+        take: &mut dyn FnMut(&Arc<Vec<u8>>),
     ) -> Result<(), Unreadable> {
-        self.read_sorted(&[(key, address)]).remove(0).map(|value| take(&value))
+        self.read_sorted(&[(key, address)]).remove(0).map(|value| take(&Arc::new(value)))
     }
 
     fn read_sorted(&self, entries: &[(&[u8], Address)]) -> Vec<Result<Vec<u8>, Unreadable>> {

@@ -238,6 +238,6 @@ impl<'a> Draw<'a> {
         let Choice { keyspace, now, .. } = *self.choice;
         let place =
             keyspace.slot_for_command(self.db, slot).filter(|_| !keyspace.is_hidden(self.db, slot));
-        self.patience.lock(place?, now)
+        place?.with(|place| self.patience.lock(place, now))
     }
 }

@@ -371,7 +371,7 @@ impl Choice<'_> {
         Candidate { score, db, slot, record, bits }: Candidate,
         patience: &mut Patience,
     ) -> Option<Victim> {
-        let data = patience.lock(self.keyspace.slot_for_command(db, slot)?, self.now)?;
+        let data = self.keyspace.find(db, slot)?.with(|place| patience.lock(place, self.now))?;
         let record = data.table.recognize(record)?;
         let moment = self.keyspace.moment(self.now);
         // Workers read the clock apart, so an unused record may seem a little younger than before.

@@ -69,7 +69,6 @@ impl Keyspace {
 
     /// Whether any thread holds a slot at this moment.
     pub fn is_held(&self, db: DbIndex, slot: u16) -> bool {
-        let slot = self.slots(db).and_then(|slots| slots.get(usize::from(slot)));
-        slot.is_some_and(|slot| slot.is_locked())
+        self.find(db, slot).is_some_and(|found| found.with(|place| place.is_locked()))
     }
 }

@@ -56,7 +56,8 @@ impl Flat<'_> {
     /// Whether it has these bytes. The stub takes the shape from the record, so nothing else needs to match.
     pub fn equals(&self, written: &[u8]) -> bool {
         let [prefix, bytes] = self.parts();
-        written.strip_prefix(prefix) == Some(bytes)
+        // A string that is shared with its batch needs no comparison, which would hold its slot for long.
+        written.strip_prefix(prefix).is_some_and(|it| std::ptr::eq(it, bytes) || it == bytes)
     }
 }
 
@@ -184,7 +185,7 @@ impl<'a> RecordRef<'a> {
     }
 
     /// The record that this stub stands for, given the value from its entry.
-    pub(crate) fn thawed(self, stub: Stub, bytes: &[u8]) -> Result<Record, Unreadable> {
+    pub(crate) fn thawed(self, stub: Stub, bytes: &Arc<Vec<u8>>) -> Result<Record, Unreadable> {
         let shape = u32::from(stub.shape);
         if shape & FORM_MASK != FORM_BOXED {
             let record = self.inline_twin(shape, bytes.len());
@@ -193,6 +194,7 @@ impl<'a> RecordRef<'a> {
             return Ok(record);
         }
         let value = match head::kind(shape) {
+            Kind::String if bytes.len() >= cold::SHARED_BYTES_MIN => Value::Text(Arc::clone(bytes)),
             Kind::String => Value::Text(Arc::new(bytes.to_vec())),
             Kind::Module => flat::inflate_module(stub.code, bytes).map_err(|reason| {
                 debug_assert!(false, "a module type does not load what it saves: {reason:?}");

@@ -78,8 +78,9 @@ impl View<'_> {
         keyspace.subscribe_to_changes(Arc::clone(&subscriber));
         let (mut names, mut lengths) = (Vec::new(), Vec::new());
         // Empty slots are locked too: a command that began before the subscription may be moving a key between two of them.
-        for (slot, place) in (0..).zip(keyspace.slots(db).unwrap_or_default()) {
-            let Some(data) = lock_patiently(place) else {
+        for slot in keyspace.slot_numbers(db) {
+            let Some(place) = keyspace.find(db, slot) else { continue };
+            let Some(data) = place.with(lock_patiently) else {
                 self.missed = Some((db, slot));
                 break;
             };

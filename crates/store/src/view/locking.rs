@@ -147,9 +147,11 @@ impl<'k> View<'k> {
         let patience = limit.map_or(PATIENCE, |limit| limit());
         let missed = slots.clone().find(|&(db, slot)| {
             let Some(place) = keyspace.slot_for_command(db, slot) else { return false };
-            let free = place.try_lock().or_else(|| {
-                self.has_waited = true;
-                if is_explored { None } else { place.try_lock_for(patience) }
+            let free = place.with(|place| {
+                place.try_lock().or_else(|| {
+                    self.has_waited = true;
+                    if is_explored { None } else { place.try_lock_for(patience) }
+                })
             });
             free.map(|guard| self.guards.push((db, slot, guard))).is_none()
         });
@@ -176,7 +178,7 @@ impl<'k> View<'k> {
         self.guards.reserve(slots.len());
         for slot in slots {
             let Some(place) = self.keyspace.slot_for_command(self.db, *slot) else { continue };
-            match place.try_lock() {
+            match place.with(Brief::try_lock) {
                 Some(guard) => self.guards.push((self.db, *slot, guard)),
                 None => self.missed = Some((self.db, *slot)),
             }
@@ -190,7 +192,7 @@ impl<'k> View<'k> {
             return true;
         }
         let Some(place) = self.keyspace.slot_for_command(self.db, at.slot) else { return true };
-        let Some(guard) = place.try_lock_for(patience) else { return false };
+        let Some(guard) = place.with(|it| it.try_lock_for(patience)) else { return false };
         let wanted = (self.db, at.slot);
         let place = self.guards.partition_point(|held| (held.0, held.1) < wanted);
         self.guards.insert(place, (wanted.0, wanted.1, guard));
@@ -350,10 +352,9 @@ impl<'k> View<'k> {
     /// Locks one slot; whether it has it.
     #[inline]
     pub(super) fn lock(&mut self, db: DbIndex, slot: u16) -> bool {
-        let Some(place) = self.keyspace.slot_for_command(db, slot) else { return false };
-        let guard = match place.try_lock() {
+        let guard = match self.keyspace.dense_slot(db, slot).and_then(Brief::try_lock) {
             Some(free) => free,
-            None => match self.wait(place, db, slot) {
+            None => match self.find_and_lock(db, slot) {
                 Some(guard) => guard,
                 None => return false,
             },
@@ -363,6 +364,11 @@ impl<'k> View<'k> {
     }
 
     #[cold]
+    fn find_and_lock(&mut self, db: DbIndex, slot: u16) -> Option<SlotGuard<'k>> {
+        let found = self.keyspace.slot_for_command(db, slot)?;
+        found.with(|place| place.try_lock().or_else(|| self.wait(place, db, slot)))
+    }
+
     fn wait(
         &mut self,
         place: &'k Brief<SlotData>,

@@ -23,7 +23,8 @@ impl HeldSlots {
 
     fn guards(mut self, keyspace: &Keyspace) -> impl Iterator<Item = super::Locked<'_>> {
         std::mem::take(&mut self.0).into_iter().map(|(db, slot)| {
-            let Some(guard) = keyspace.slot_for_command(db, slot).and_then(lock::take_over) else {
+            let Some(guard) = keyspace.find(db, slot).and_then(|it| it.with(lock::take_over))
+            else {
                 unreachable!("databases are not swapped while slots are held")
             };
             (db, slot, guard)

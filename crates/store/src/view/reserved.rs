@@ -68,19 +68,17 @@ impl Keyspace {
     ) -> Option<Reservation<'_>> {
         debug_assert!(slots.is_sorted_by(|a, b| a < b), "slots are locked in ascending order");
         let batch = self.batch.lock();
-        let place = |&(db, slot): &(DbIndex, u16)| {
-            self.prefetch_head(db, slot);
-            self.slot_for_command(db, slot)
-        };
-        let places: Vec<_> = slots.iter().map(place).collect::<Option<_>>()?;
+        slots.iter().for_each(|&(db, slot)| self.prefetch_head(db, slot));
         let mut view = self.view_none(settings, DbIndex(0), Millis(0));
         view.limit_wait(patience);
         view.guards.reserve(slots.len());
         view.lock_ascending(slots.iter().copied());
-        if view.has_given_up() {
+        if view.has_given_up() || view.guards.len() < slots.len() {
             return None;
         }
         view.guards.drain(..).for_each(|(.., guard)| lock::reserve(guard));
+        let place = |&(db, slot): &(DbIndex, u16)| Some(self.find(db, slot)?.with(|locked| locked));
+        let places = slots.iter().filter_map(place).collect();
         Some(Reservation { keyspace: self, slots: places, _batch: batch })
     }
 
@@ -101,7 +99,7 @@ impl Keyspace {
 
     #[inline]
     fn borrow(&self, db: DbIndex, slot: u16) -> SlotGuard<'_> {
-        let Some(guard) = self.slot_for_command(db, slot).and_then(lock::borrow) else {
+        let Some(guard) = self.find(db, slot).and_then(|it| it.with(lock::borrow)) else {
             unreachable!("a slot of a batch is reserved, and one thread uses it at a time")
         };
         guard
