@@ -327,6 +327,7 @@ impl Engine {
         let begun = self.host.nanos();
         let answer = &mut |reply: &[u8]| {
             waiter.worked.fetch_add(self.host.nanos().saturating_sub(begun), Ordering::Relaxed);
+            self.tracking.note_answer();
             self.host.answer(waiter, reply.to_vec());
         };
         let reserved = self.reserved_keys(waiter, key, ready);

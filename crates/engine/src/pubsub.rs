@@ -4,17 +4,19 @@
 //! A message is posted once to each worker that has subscribers, under a lock for its channel. Mailboxes keep their order, so all
 //! subscribers of a channel receive its messages in the same order.
 
+mod gathering;
 mod listeners;
 mod reports;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use larder_base::glob;
 use larder_protocol::reply::Reply;
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
+pub use self::gathering::Gathered;
 use self::reports::Home;
 use crate::Engine;
 
@@ -97,6 +99,8 @@ pub enum Message {
     Shard(Vec<u8>, Vec<u8>),
     /// Keys that a client caches changed; `None` = all of them are gone.
     Invalidate(Option<Vec<Box<[u8]>>>),
+    /// The same for keys that several commands have changed.
+    Gathered(Box<Gathered>),
     /// The connection of this number, to which invalidations were redirected, is gone.
     RedirectBroken(u64),
     /// An invalidation that the connection passes on to a client of another node.
@@ -121,6 +125,7 @@ impl Message {
             Message::Invalidate(keys) => {
                 keys.iter().flatten().map(|key| size_of::<Box<[u8]>>() + key.len()).sum()
             }
+            Message::Gathered(gathered) => gathered.bytes_max(),
             Message::RedirectBroken(_) => 0,
             Message::Relayed(inner) => inner.weight(),
             Message::Raw(line) => line.len(),
@@ -137,14 +142,7 @@ impl Message {
             }
             Message::Shard(channel, payload) => &[b"smessage", channel, payload],
             Message::Invalidate(keys) => {
-                if reply.is_resp3() {
-                    reply.push(2);
-                    reply.bulk(b"invalidate");
-                } else {
-                    reply.push(3);
-                    reply.bulk(b"message");
-                    reply.bulk(INVALIDATIONS);
-                }
+                begin_invalidation(reply);
                 match keys {
                     Some(keys) => {
                         reply.array(keys.len());
@@ -153,6 +151,10 @@ impl Message {
                     None => reply.null(),
                 }
                 return;
+            }
+            Message::Gathered(gathered) => {
+                begin_invalidation(reply);
+                return reply.raw(gathered.encoded());
             }
             Message::Relayed(inner) => return inner.encode(reply),
             Message::RedirectBroken(id) => {
@@ -173,6 +175,18 @@ impl Message {
     }
 }
 
+/// Writes the part of an invalidation that precedes its keys.
+fn begin_invalidation(reply: &mut Reply<'_>) {
+    if reply.is_resp3() {
+        reply.push(2);
+        reply.bulk(b"invalidate");
+    } else {
+        reply.push(3);
+        reply.bulk(b"message");
+        reply.bulk(INVALIDATIONS);
+    }
+}
+
 /// A message on its way to any number of connections. Their workers share it.
 pub struct Broadcast {
     message: Arc<Message>,
@@ -184,6 +198,11 @@ impl Broadcast {
     /// The same message for a client of another node.
     pub(crate) fn relayed(&self) -> Broadcast {
         Broadcast::new(Message::Relayed(Arc::clone(&self.message)))
+    }
+
+    /// The message, for as long as some worker has it.
+    pub(crate) fn downgrade(&self) -> Weak<Message> {
+        Arc::downgrade(&self.message)
     }
 
     /// One that nobody was sent yet.
@@ -264,6 +283,11 @@ impl PubSub {
             !all.is_empty()
         });
         taken
+    }
+
+    /// The number of names in a space.
+    pub fn name_count(&self, space: Space) -> usize {
+        self.spaces.get(space as usize).map_or(0, HashMap::len)
     }
 
     /// The names in a space, with their numbers of listeners.

@@ -3,11 +3,12 @@
 //! The keys are sharded by their hash. A shard reserves its part of the limits a little ahead, so that a read seldom writes a
 //! counter that all workers share.
 
+mod broadcasting;
 mod by_prefix;
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use larder_store::sharded::{ReadMostly, SHARDS, Sharded};
 use parking_lot::Mutex;
@@ -307,7 +308,9 @@ pub struct Tracking {
     readers: ReadMostly<Trackers>,
     /// Those with prefixes.
     broadcasters: ReadMostly<Trackers>,
-    by_prefix: ReadMostly<ByPrefix<Tracker>>,
+    by_prefix: ReadMostly<ByPrefix<Tracker, broadcasting::Latest>>,
+    /// Counts the replies to blocked clients.
+    answers: AtomicU64,
     count: AtomicUsize,
     broadcasts: AtomicUsize,
     redirects: AtomicUsize,
@@ -479,29 +482,8 @@ impl Tracking {
             let mut news = Broadcast::new(Message::Invalidate(Some(vec![key.clone()])));
             readers.iter().for_each(|reader| reader.tell(engine, by, &mut news));
         }
-        if !self.broadcasts() {
-            return;
-        }
-        let index = self.by_prefix.read();
-        let mut found = BTreeMap::new();
-        for key in changed {
-            for (prefix, trackers) in index.find(key) {
-                found.entry(prefix).or_insert_with(|| (trackers, Vec::new())).1.push(key.clone());
-            }
-        }
-        // The listeners of a prefix share one message.
-        for (trackers, keys) in found.into_values() {
-            let mut news = Broadcast::new(Message::Invalidate(Some(keys.clone())));
-            for tracker in trackers.iter().filter(|it| !it.hears_twice(engine)) {
-                if tracker.id != by || !tracker.reader.ignores(by) {
-                    tracker.reader.tell(engine, 0, &mut news);
-                    continue;
-                }
-                let own: Vec<_> = keys.iter().filter(|it| expired.contains(*it)).cloned().collect();
-                if !own.is_empty() {
-                    tracker.invalidate(engine, Some(own));
-                }
-            }
+        if self.broadcasts() {
+            self.broadcast(engine, changed, expired, by);
         }
     }
 

@@ -25,6 +25,7 @@ mod cluster_scripts;
 mod compat_image;
 mod complete_copies;
 mod complete_files;
+mod crowds;
 mod databases;
 mod defragmentation;
 mod differing_nodes;

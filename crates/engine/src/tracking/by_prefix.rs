@@ -4,33 +4,42 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 /// About what the index takes for a prefix of one listener, beside its text.
-pub(super) const ENTRY_BYTES: usize = 128;
+pub(super) const ENTRY_BYTES: usize = 256;
 
-pub(super) struct ByPrefix<T> {
-    /// Each list is sorted by the listeners' places in memory.
-    listeners: HashMap<Box<[u8]>, Vec<Arc<T>>>,
+/// The listeners of one prefix.
+pub(super) struct Listeners<T, S> {
+    /// They are sorted by their places in memory.
+    pub all: Vec<Arc<T>>,
+    /// The caller's own. It is reset whenever a listener comes or goes.
+    pub state: S,
+}
+
+pub(super) struct ByPrefix<T, S> {
+    listeners: HashMap<Box<[u8]>, Listeners<T, S>>,
     /// The number of prefixes of each length. A key needs one lookup for each length.
     lengths: BTreeMap<usize, usize>,
     pairs: usize,
 }
 
-impl<T> Default for ByPrefix<T> {
-    fn default() -> ByPrefix<T> {
+impl<T, S> Default for ByPrefix<T, S> {
+    fn default() -> ByPrefix<T, S> {
         ByPrefix { listeners: HashMap::new(), lengths: BTreeMap::new(), pairs: 0 }
     }
 }
 
-impl<T> ByPrefix<T> {
+impl<T, S: Default> ByPrefix<T, S> {
     /// The number of pairs of a prefix and a listener.
     pub(super) fn pairs(&self) -> usize {
         self.pairs
     }
 
     pub(super) fn add(&mut self, prefix: &[u8], listener: &Arc<T>) {
-        let list = self.listeners.entry(prefix.into()).or_insert_with(|| {
-            *self.lengths.entry(prefix.len()).or_default() += 1;
-            Vec::with_capacity(1)
-        });
+        let Listeners { all: list, state } =
+            self.listeners.entry(prefix.into()).or_insert_with(|| {
+                *self.lengths.entry(prefix.len()).or_default() += 1;
+                Listeners { all: Vec::with_capacity(1), state: S::default() }
+            });
+        *state = S::default();
         if let Err(at) = list.binary_search_by_key(&Arc::as_ptr(listener), Arc::as_ptr) {
             list.insert(at, Arc::clone(listener));
             self.pairs += 1;
@@ -38,7 +47,8 @@ impl<T> ByPrefix<T> {
     }
 
     pub(super) fn remove(&mut self, prefix: &[u8], listener: &Arc<T>) {
-        let Some(list) = self.listeners.get_mut(prefix) else { return };
+        let Some(Listeners { all: list, state }) = self.listeners.get_mut(prefix) else { return };
+        *state = S::default();
         let Ok(at) = list.binary_search_by_key(&Arc::as_ptr(listener), Arc::as_ptr) else { return };
         list.remove(at);
         self.pairs -= 1;
@@ -56,10 +66,13 @@ impl<T> ByPrefix<T> {
     }
 
     /// The prefixes with which a key begins, from the shortest on, each with its listeners.
-    pub(super) fn find<'s>(&'s self, key: &[u8]) -> impl Iterator<Item = (&'s [u8], &'s [Arc<T>])> {
+    pub(super) fn find<'s>(
+        &'s self,
+        key: &[u8],
+    ) -> impl Iterator<Item = (&'s [u8], &'s Listeners<T, S>)> {
         let starts = self.lengths.keys().map_while(|length| key.get(..*length));
         let found = starts.filter_map(|start| self.listeners.get_key_value(start));
-        found.map(|(prefix, listeners)| (&**prefix, listeners.as_slice()))
+        found.map(|(prefix, listeners)| (&**prefix, listeners))
     }
 }
 
@@ -72,9 +85,9 @@ mod tests {
         let (mut index, [one, two]) = (ByPrefix::default(), [1, 2].map(Arc::new));
         let pairs = [("", &one), ("a", &one), ("b:", &one), ("a", &two), ("ab", &two)];
         pairs.iter().for_each(|(prefix, listener)| index.add(prefix.as_bytes(), listener));
-        let found = |index: &ByPrefix<i32>, key: &str| -> Vec<(usize, i32)> {
+        let found = |index: &ByPrefix<i32, ()>, key: &str| -> Vec<(usize, i32)> {
             let sum = |listeners: &[Arc<i32>]| listeners.iter().map(|it| **it).sum();
-            index.find(key.as_bytes()).map(|(prefix, all)| (prefix.len(), sum(all))).collect()
+            index.find(key.as_bytes()).map(|(prefix, all)| (prefix.len(), sum(&all.all))).collect()
         };
         assert_eq!(found(&index, "abc"), [(0, 1), (1, 3), (2, 2)]);
         assert_eq!(found(&index, "b"), [(0, 1)]);

@@ -34,11 +34,15 @@ pub enum Stage {
 impl Relay {
     /// Queues an invalidation.
     pub fn push(&mut self, message: &Message) {
-        self.bytes += message.weight();
-        match message {
-            Message::Invalidate(Some(keys)) if self.bytes <= UNSENT_BYTES_MAX => {
-                self.unsent.push(keys.clone())
-            }
+        let keys = match message {
+            Message::Invalidate(keys) => keys.as_deref(),
+            Message::Gathered(gathered) => Some(gathered.keys()),
+            _ => None,
+        };
+        let bytes = keys.into_iter().flatten().map(|key| size_of_val(key) + key.len());
+        self.bytes += size_of::<Message>() + bytes.sum::<usize>();
+        match keys {
+            Some(keys) if self.bytes <= UNSENT_BYTES_MAX => self.unsent.push(keys.to_vec()),
             _ => self.unsent = vec![Vec::new()],
         }
     }

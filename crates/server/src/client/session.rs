@@ -645,7 +645,9 @@ impl Session {
             Message::Channel(channel, _) => channels.contains(channel),
             Message::Pattern(pattern, ..) => patterns.contains(pattern),
             Message::Shard(channel, _) => shards.contains(channel),
-            Message::Invalidate(_) => resp3 || channels.contains(crate::pubsub::INVALIDATIONS),
+            Message::Invalidate(_) | Message::Gathered(_) => {
+                resp3 || channels.contains(crate::pubsub::INVALIDATIONS)
+            }
             Message::RedirectBroken(_) => resp3,
             Message::Relayed(inner) => {
                 return self.relay.as_mut().map(|relay| relay.push(inner)).is_some();
