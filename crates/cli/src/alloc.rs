@@ -7,6 +7,7 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};
 use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use larder_server::AllocatorFigures;
 use larder_server::system::thread_priority::{self, Share};
@@ -50,7 +51,13 @@ pub fn used_memory() -> usize {
     let threads = THREADS.load(Ordering::Relaxed).min(COUNTERS);
     let sum: isize =
         USED.iter().take(threads + 1).map(|counter| counter.bytes.load(Ordering::Relaxed)).sum();
-    usize::try_from(sum).unwrap_or(0) + larder_heap::used()
+    in_use(sum)
+}
+
+/// The bytes in use, given the sum of the counters.
+fn in_use(counted: isize) -> usize {
+    let counted = usize::try_from(counted).unwrap_or(0);
+    counted.saturating_sub(larder_server::spare_slot_bytes()) + larder_heap::used()
 }
 
 /// About [`used_memory`] less [`in_progress`]. Within a piece of work it follows the caller's own allocations exactly, but those
@@ -76,7 +83,7 @@ fn renew_estimate(own: &Counter, balance: isize) -> usize {
     };
     let all: isize = USED.iter().take(THREADS.load(Ordering::Relaxed) + 1).map(settled).sum();
     let own_work = own.bytes.load(Ordering::Relaxed) - settled(own);
-    let sum = usize::try_from(all + own_work).unwrap_or(0) + larder_heap::used();
+    let sum = in_use(all + own_work);
     LAST_SUM.set((sum, balance));
     // Outside a piece of work, any time may pass until the next call.
     let is_working = own.before_work.load(Ordering::Relaxed) != IDLE;
@@ -140,6 +147,7 @@ pub fn report() -> String {
 
 /// Gives pages that nothing lies in back to the system.
 pub fn purge() {
+    release(spare().mapping.take());
     larder_heap::Compaction::begin().release_empty(|| {});
     let (no_value, no_size) = (std::ptr::null_mut(), std::ptr::null_mut());
     // SAFETY: 4096 stands for all arenas; this name takes no value and gives none.
@@ -284,12 +292,65 @@ fn placement(size: usize, align: usize) -> c_int {
 }
 
 /// From here on memory comes from the system itself, which can enlarge it without copying: the input of a huge
-/// request grows as its bytes come. And it is gone at once when it is freed: what jemalloc calls oversize stays for
+/// request grows as its bytes come. And all but one such buffer are gone at once when they are freed: what jemalloc calls oversize stays for
 /// ten seconds where its own threads purge, 36 MB behind the replies to one client that does not read.
 const MAPPED: usize = 8 << 20;
 
 /// Bytes of such memory.
 static MAPPED_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// The last freed mapping. A full cache frees one large value for each that it receives, and the faults of fresh pages would cost
+/// more than receiving it.
+struct Spare {
+    /// Its address and size.
+    mapping: Option<(usize, usize)>,
+    is_old: bool,
+    /// Some thread calls [`age_spare`], so a mapping cannot stay for ever.
+    is_watched: bool,
+}
+
+/// A larger mapping is not kept, and neither is one of more than a quarter of the memory in use.
+const SPARE_MAX: usize = 128 << 20;
+
+fn spare() -> MutexGuard<'static, Spare> {
+    static SPARE: Mutex<Spare> =
+        Mutex::new(Spare { mapping: None, is_old: false, is_watched: false });
+    // An allocator must not panic.
+    SPARE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Gives the spare mapping back if it has not been used since the last call.
+pub fn age_spare() {
+    let mut spare = spare();
+    spare.is_watched = true;
+    let old = if std::mem::replace(&mut spare.is_old, true) { spare.mapping.take() } else { None };
+    drop(spare);
+    release(old);
+}
+
+/// Unmaps what was taken out of [`Spare`], or has not gone in.
+fn release(mapping: Option<(usize, usize)>) {
+    if let Some((address, size)) = mapping {
+        // SAFETY: nobody else has these pages. It can only fail for addresses that are not mapped.
+        unsafe { libc::munmap(std::ptr::with_exposed_provenance_mut(address), size) };
+        MAPPED_BYTES.fetch_sub(size, Ordering::Relaxed);
+    }
+}
+
+/// Like [`map`], with any content.
+#[cold]
+fn reuse_or_map(size: usize) -> *mut u8 {
+    let Some((address, old)) = spare().mapping.take() else { return map(size) };
+    let size = size.next_multiple_of(page());
+    // SAFETY: the mapping was taken out, so it is ours alone.
+    let fresh = unsafe { resize(std::ptr::with_exposed_provenance_mut(address), old, size) };
+    if fresh == libc::MAP_FAILED {
+        release(Some((address, old)));
+        return map(size);
+    }
+    MAPPED_BYTES.fetch_add(size.wrapping_sub(old), Ordering::Relaxed);
+    fresh.cast()
+}
 
 #[inline]
 fn is_mapped(size: usize, align: usize) -> bool {
@@ -317,9 +378,16 @@ fn map(size: usize) -> *mut u8 {
 #[cold]
 unsafe fn unmap(at: *mut u8, size: usize) {
     let size = size.next_multiple_of(page());
-    // SAFETY: by contract these pages are ours alone. It can only fail for addresses that are not.
-    unsafe { libc::munmap(at.cast(), size) };
-    MAPPED_BYTES.fetch_sub(size, Ordering::Relaxed);
+    let mut freed = Some((at.expose_provenance(), size));
+    // Without mremap, reusing a mapping would copy it.
+    if cfg!(target_os = "linux")
+        && size <= SPARE_MAX.min(used_memory() / 4)
+        && let mut spare = spare()
+        && spare.is_watched
+    {
+        (freed, spare.is_old) = (std::mem::replace(&mut spare.mapping, freed), false);
+    }
+    release(freed);
 }
 
 /// # Safety
@@ -379,7 +447,7 @@ unsafe impl GlobalAlloc for Counting {
             match placement(layout.size(), layout.align()) {
                 // Only `malloc` has jemalloc's fast path.
                 0 => jemalloc::malloc(layout.size()).cast(),
-                _ if is_mapped(layout.size(), layout.align()) => map(layout.size()),
+                _ if is_mapped(layout.size(), layout.align()) => reuse_or_map(layout.size()),
                 flags => jemalloc::mallocx(layout.size(), flags).cast(),
             }
         }
@@ -495,6 +563,26 @@ mod tests {
         assert!(bytes.iter().zip((0..=255u8).cycle()).all(|(byte, want)| *byte == want));
         let zero = vec![0u8; 2 * MAPPED];
         assert!(zero.iter().all(|byte| *byte == 0));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_freed_mapping_is_reused_until_it_is_old() {
+        let _alone = alone();
+        let _in_use = std::hint::black_box(Vec::<u8>::with_capacity(8 * MAPPED));
+        let fill = |byte| drop(std::hint::black_box(vec![byte; MAPPED]));
+        age_spare();
+        fill(1u8);
+        let with_spare = MAPPED_BYTES.load(Ordering::Relaxed);
+        let reused = std::hint::black_box(vec![2u8; MAPPED]);
+        assert_eq!(MAPPED_BYTES.load(Ordering::Relaxed), with_spare);
+        drop(reused);
+        assert!(vec![0u8; MAPPED].iter().all(|byte| *byte == 0));
+        age_spare();
+        assert_eq!(MAPPED_BYTES.load(Ordering::Relaxed), with_spare);
+        age_spare();
+        assert_eq!(MAPPED_BYTES.load(Ordering::Relaxed), with_spare - MAPPED);
+        spare().is_watched = false;
     }
 
     /// What has its class in common with the first size that is the system's is jemalloc's all the same.

@@ -165,6 +165,7 @@ fn memory_probe() -> MemoryProbe {
         figures: alloc::figures,
         report: alloc::report,
         purge: alloc::purge,
+        age_spare: alloc::age_spare,
         flush_cache: alloc::flush_cache,
         make_huge: || {
             #[cfg(target_os = "linux")]

@@ -1,6 +1,7 @@
 //! Sockets and waiting: bytes and tokens only. This crate knows no protocol, no command and no policy;
-//! what a connection means is the server's business. Only io_uring and the event source of macOS need `unsafe`.
+//! what a connection means is the server's business. Only io_uring, the event source of macOS and `appending` need `unsafe`.
 
+mod appending;
 pub mod descriptors;
 pub mod listener;
 pub mod mailbox;

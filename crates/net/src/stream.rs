@@ -7,7 +7,6 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, RecvFlags, SendAncillaryBuffer, sockopt};
@@ -390,16 +389,13 @@ impl Stream {
         outcome_of_read(rustix::net::recv(&self.fd, buffer, RecvFlags::empty()))
     }
 
-    /// Reads into the spare capacity of a buffer, which must have some. `None` with TLS, which needs initialised memory.
-    pub fn read_appending(&self, buffer: &mut Vec<u8>) -> Option<ReadOutcome> {
+    /// Reads up to `most` bytes into the spare capacity of a buffer, which must have some. `None` with TLS, which needs initialised memory.
+    pub fn read_appending(&self, buffer: &mut Vec<u8>, most: usize) -> Option<ReadOutcome> {
         if self.tls.is_some() {
             return None;
         }
-        Some(outcome_of_read(rustix::net::recv(
-            &self.fd,
-            spare_capacity(buffer),
-            RecvFlags::empty(),
-        )))
+        let count = crate::appending::receive(&self.fd, buffer, most);
+        Some(outcome_of_read(count.map(|count| ((), count))))
     }
 
     /// Like [`Stream::write`] for the concatenation of `parts`, which is not made. `None` with TLS, which copies anyway.

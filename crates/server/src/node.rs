@@ -147,6 +147,15 @@ pub trait NodeHost: Send + Sync + 'static {
 }
 
 impl Node {
+    /// Frees memory that is kept for nothing, and speeds up the databases that have grown. It is called once a second.
+    pub fn review_spare_memory(&self) {
+        /// The share of `maxmemory` that further databases may take for speed.
+        const DENSE_PART: usize = 16;
+        (self.memory.age_spare)();
+        let limit = usize::try_from(self.config().maxmemory).ok().filter(|limit| *limit > 0);
+        self.engine.keyspace.review_slots(limit.unwrap_or(usize::MAX) / DENSE_PART);
+    }
+
     /// An empty node over these workers. Its configuration takes effect with `Server::configure`.
     pub fn new(
         config: &Config,

@@ -266,6 +266,7 @@ fn worker_count(config: &Config) -> usize {
 fn settle(node: &Node, supervisor: Supervisor) {
     let config = node.config();
     if config.huge_pages {
+        (node.memory.pause_huge)(crate::node::reclaiming::is_small(&config));
         (node.memory.make_huge)();
     }
     if let Err(error) = node.oom_score.apply(&config) {
@@ -357,6 +358,7 @@ fn keep_running(
         if rounds.is_multiple_of(10) {
             report_work(server, supervisor, &mut shown);
             save::tick(&**server);
+            server.node.review_spare_memory();
             data_folder::tick(&**server);
             server.node.key_stats.tick(crate::system::clock::Instant::now());
             server.busy_clients.tick(crate::system::clock::now());

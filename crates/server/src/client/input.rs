@@ -22,9 +22,9 @@ impl Input {
         self.bytes.extend_from_slice(more);
     }
 
-    /// Reads into its [room](Input::room), unless the stream cannot do that.
-    pub fn read_from(&mut self, stream: &Stream) -> Option<ReadOutcome> {
-        stream.read_appending(&mut self.bytes)
+    /// Reads up to `most` bytes into its [room](Input::room), unless the stream cannot do that.
+    pub fn read_from(&mut self, stream: &Stream, most: usize) -> Option<ReadOutcome> {
+        stream.read_appending(&mut self.bytes, most)
     }
 
     /// The first bytes have run. What is left moves up when that costs less than what has run.

@@ -17,9 +17,11 @@ use crate::working_memory::{Account, Ledger};
 const PARTS_MAX: usize = 64;
 /// TLS keeps what it has encrypted until the socket takes it, so it gets only this much at a time while memory is short.
 const TLS_PORTION_BYTES: usize = 8 * KIB;
+/// Output above this size is not written together with that of other connections.
+const PLAIN_BYTES_MAX: usize = 256 * KIB;
 /// After so many bytes other clients have their turn. A socket reports that it is still writable.
 /// One system call is not offered more either: it would go on for as long as the peer keeps reading.
-const TURN_BYTES_MAX: usize = 256 * KIB;
+const TURN_BYTES_MAX: usize = MIB;
 /// Output up to this size is offered whole, which saves waiting for the socket.
 const WHOLE_BYTES_MAX: usize = 2 * MIB + 64 * KIB;
 
@@ -51,7 +53,7 @@ impl Client {
     pub fn has_plain_output(&self) -> bool {
         self.connection.is_plain()
             && self.session.delivery.backlog.is_empty()
-            && (1..=TURN_BYTES_MAX).contains(&self.session.out.len())
+            && (1..=PLAIN_BYTES_MAX).contains(&self.session.out.len())
     }
 
     /// Like [`Client::send_output`], after the caller has made the write of such output.

@@ -41,6 +41,7 @@ pub(crate) const NO_MEMORY: MemoryProbe = MemoryProbe {
     figures: AllocatorFigures::default,
     report: String::new,
     purge: || (),
+    age_spare: || (),
     flush_cache: || (),
     make_huge: || (),
     pause_huge: |_| (),

@@ -28,6 +28,8 @@ pub struct MemoryProbe {
     pub report: fn() -> String,
     /// Gives free memory back to the system.
     pub purge: fn(),
+    /// Gives back a freed large buffer that has not been reused since the last call.
+    pub age_spare: fn(),
     /// Returns the freed objects that the calling thread keeps for reuse.
     pub flush_cache: fn(),
     /// Begins to keep huge pages ready for what is to come, behind everybody's back.

@@ -108,6 +108,11 @@ impl Reclaiming {
     }
 }
 
+/// Whether the cache is so small that a few megabytes for speed would cost a noticeable share of its keys.
+pub fn is_small(config: &crate::config::Config) -> bool {
+    (1..=128 << 20).contains(&config.maxmemory)
+}
+
 /// Wakes the threads that tend the memory if that has changed, so that they need no quick timers of their own. The main thread calls
 /// it ten times a second.
 pub fn tick(node: &Node) {
@@ -216,7 +221,8 @@ impl Reading {
         }
         let reading = Reading::new(node, maxmemory, resident, resident::bytes());
         reading.restrain_working_memory(node, maxmemory);
-        (node.memory.pause_huge)(reading.excess + HUGE_PAGES_BYTES > 3 * allowance(maxmemory));
+        let is_tight = reading.excess + HUGE_PAGES_BYTES > 3 * allowance(maxmemory);
+        (node.memory.pause_huge)(is_tight || is_small(&node.config()));
         reading
     }
 

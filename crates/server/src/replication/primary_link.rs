@@ -517,7 +517,7 @@ impl<'s, 'a> Call<'s, 'a> {
         let stream = &wire.peer.connection.stream;
         if wire.link.phase() == Phase::Streaming {
             self.input.reserve(wire.buffer.len());
-            if let Some(outcome) = stream.read_appending(&mut self.input) {
+            if let Some(outcome) = stream.read_appending(&mut self.input, usize::MAX) {
                 if let ReadOutcome::Bytes(count) = outcome {
                     self.note_bytes(count);
                     wire.link.received_in_place(uptime_ms(), count);

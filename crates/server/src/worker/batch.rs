@@ -56,7 +56,7 @@ const ROOM_MIN: usize = 16 * 1024;
 
 /// Room behind a long argument for the options of its request. A read that leaves some of it free has emptied the socket.
 const TAIL_ROOM: usize = 128;
-/// A socket is read straight into a long argument's buffer while that has at most this much room, which bounds one read.
+/// The most that one read puts straight into a long argument's buffer.
 const DIRECT_READ_MAX: usize = 16 * READ_MAX;
 /// A long argument becomes a value without a copy, unless so much follows it that moving that would cost more.
 const REST_MAX: usize = 16 * READ_MAX;
@@ -296,7 +296,8 @@ impl Batch {
         is_crowded: bool,
     ) -> ReadOutcome {
         if reads_directly(client)
-            && let Some(outcome) = client.connection.input.read_from(&client.connection.stream)
+            && let Some(outcome) =
+                client.connection.input.read_from(&client.connection.stream, room)
         {
             if let ReadOutcome::Bytes(count) = outcome {
                 client.session.totals.received += count as u64;
@@ -727,9 +728,10 @@ impl Batch {
 }
 
 /// The room to make for a long argument of which `have` bytes have come and `wanted` are missing. A client may declare much and
-/// send little, so the buffer grows as bytes arrive, sixteenfold at a time: it is seldom moved, and untouched pages cost nothing.
+/// send little, so the buffer grows as bytes arrive. It does so in few steps, since each may copy it, and untouched pages cost nothing.
 fn room_ahead(have: usize, wanted: usize) -> usize {
-    (wanted + TAIL_ROOM).min(have * 15)
+    const TRUSTED_MAX: usize = 64 << 20;
+    (wanted + TAIL_ROOM).min((have * 15).max(if have >= READ_MAX / 2 { TRUSTED_MAX } else { 0 }))
 }
 
 /// Whether the next bytes of a connection belong to a long argument, and can be read into its buffer.
@@ -738,7 +740,7 @@ fn reads_directly(client: &Client) -> bool {
     let connection = &client.connection;
     !connection.input.is_empty()
         && connection.codec.is_split()
-        && (TAIL_ROOM..=DIRECT_READ_MAX).contains(&connection.input.room())
+        && connection.input.room() >= TAIL_ROOM
         && connection.is_plain()
 }
 

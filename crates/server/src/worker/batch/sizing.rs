@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::{ARENA, Batch, Parsed, Piece, READ_MAX, reads_directly};
+use super::{ARENA, Batch, DIRECT_READ_MAX, Parsed, Piece, READ_MAX, reads_directly};
 use crate::client::connection::Client;
 use crate::server::Server;
 use crate::working_memory::{Account, Ledger, SMALL_BYTES};
@@ -18,7 +18,7 @@ impl Batch {
     pub fn room_for(&self, ledger: &Ledger, client: &Client) -> usize {
         let connection = &client.connection;
         if reads_directly(client) {
-            return connection.input.room();
+            return connection.input.room().min(DIRECT_READ_MAX);
         }
         let most = if connection.codec.last_long() > 0 && connection.input.is_empty() {
             HEAD_READ_MAX
