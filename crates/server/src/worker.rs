@@ -36,6 +36,7 @@ mod short_paths;
 #[cfg(test)]
 mod simulation_tests;
 mod stand_in;
+mod standstill;
 mod starting_over;
 mod sweeping;
 mod timers;
@@ -64,8 +65,8 @@ use crate::dispatch::recorder::CommandRecorder;
 use crate::dispatch::runner::ControlTable;
 use crate::forwarding::Forwarder;
 use crate::node::client_slots::{self, WorkerState};
-use crate::node::disk_wait;
 use crate::node::worker_messages::{Delivered, WorkerMessage};
+use crate::node::{disk_wait, reclaiming};
 use crate::pubsub::Address;
 use crate::server::Server;
 use crate::server::client_limits::Limits;
@@ -174,6 +175,8 @@ impl Worker {
     /// A worker; the first one accepts, and hands connections out in turn.
     pub fn new(server: Arc<Server>, number: usize, reactor: Reactor, seed: u64) -> Worker {
         clock::calibrate();
+        // The other workers may never get a connection.
+        let has_room = number == 0 && !reclaiming::is_small(&server.node.config());
         Worker {
             forwarder: Forwarder::new(&server, number, &reactor),
             ring: server.node.config().io_uring.then(io_uring::open).flatten(),
@@ -193,8 +196,7 @@ impl Worker {
             ready: Vec::new(),
             inbox: Vec::new(),
             now: now(),
-            // The other workers may never get a connection.
-            batch: if number == 0 { Batch::with_room() } else { Batch::empty() },
+            batch: if has_room { Batch::with_room() } else { Batch::empty() },
             beaten: Instant::now(),
             busy_clients: None,
             spare_out: Vec::new(),
@@ -364,18 +366,18 @@ impl Worker {
     /// Sleeps; but right after a lone connection's request it looks a few times more, since the next one
     /// is on its way and waking up costs more than looking.
     fn wait(&mut self, events: &mut Vec<Event>, next_tick: Instant) -> io::Result<()> {
-        const SPIN: Duration = Duration::from_micros(40);
+        const SPIN: Duration = Duration::from_micros(20);
         /// Looks before sleeping where several workers share the cores, half a microsecond each.
         const LOOKS: u32 = 8;
         if let Some(wait) = self.untimed_wait() {
             return self.reactor.poll(wait, events).map(drop);
         }
-        if self.idling.load.lone && self.idling.load.missed < 8 {
+        if self.idling.load.begin_spinning() {
             let until = Instant::now() + SPIN;
             loop {
                 let woken = self.reactor.poll(Wait::Now, events)?;
                 if woken || !events.is_empty() || !self.mailbox_is_empty() {
-                    self.idling.load.missed = 0;
+                    self.idling.load.note_spinning_paid();
                     return Ok(());
                 }
                 if Instant::now() >= until {
@@ -383,7 +385,6 @@ impl Worker {
                 }
                 std::thread::yield_now();
             }
-            self.idling.load.missed += 1;
         }
         if self.server.spread.width() > 1 && !events.is_empty() && self.idling.begin_polling() {
             // Several threads wait for few cores: whoever runs instead makes more work ready, and a turn's
@@ -399,12 +400,7 @@ impl Worker {
             }
         }
         let left = self.sleep_time(next_tick);
-        self.reactor.poll(Wait::AtMost(left), events)?;
-        if !events.is_empty() && self.idling.load.missed < 64 {
-            // Work came after all: one more try.
-            self.idling.load.missed = self.idling.load.missed.saturating_sub(1);
-        }
-        Ok(())
+        self.reactor.poll(Wait::AtMost(left), events).map(drop)
     }
 
     /// How the worker waits if it has work or is dormant.

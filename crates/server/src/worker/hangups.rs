@@ -25,19 +25,23 @@ use crate::dispatch::outcome::Retry;
 use crate::dispatch::running::can_run_twice;
 use crate::dispatch::{long, order};
 use crate::node::client_slots::WorkerState;
-use crate::node::worker_messages::WorkerMessage;
 use crate::scheduler::departed::{Departed, Writes};
 
 /// Longer input is not searched for its keys, and counts as writing any.
 pub(super) const SEARCHED_BYTES_MAX: usize = 256 << 10;
 /// A departed client that is slow by its own doing holds up others for this long.
 const SLOW_MS_MAX: i64 = 1000;
-/// A turn that comes this late shows that the worker stood still.
-const STANDSTILL_MS_MIN: i64 = 1000;
 
 /// A worker's departed clients, by their tokens.
 #[derive(Default)]
 pub(super) struct Hangups(BTreeMap<u64, Hangup>);
+
+impl Hangups {
+    /// Whether this client is among them.
+    pub fn has(&self, token: u64) -> bool {
+        self.0.contains_key(&token)
+    }
+}
 
 #[derive(Clone, Copy)]
 struct Hangup {
@@ -48,65 +52,6 @@ struct Hangup {
 }
 
 impl Worker {
-    /// Forwarding clients that have hung up while this worker stood still may have written newer values through other nodes.
-    #[inline]
-    pub(super) fn notice_standstill(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        let gap = self.last_turn.replace(self.now).map_or(0, |last| self.now.since(last));
-        if gap >= STANDSTILL_MS_MIN {
-            self.close_abandoned(state, gap);
-            self.give_up_departed(state, gap);
-        }
-    }
-
-    /// After a standstill in which the cluster may have gone on without this node, it runs none of the requests that have waited.
-    /// Some clients leave a connection open when they repeat its request elsewhere. A long command alone does not count.
-    #[cold]
-    fn close_abandoned(&mut self, state: &mut MutexGuard<'_, WorkerState>, gap_ms: i64) {
-        let is_long = gap_ms.unsigned_abs() >= self.server.node.config().cluster_node_timeout;
-        if !is_long || !self.server.cluster.has_doubted(self.now.saturating_add(-gap_ms), self.now)
-        {
-            return;
-        }
-        let overdue = state.with_tokens().filter(|(_, Client { connection, session })| {
-            session.via == Via::Forwarding
-                && connection.flow.peer() == Peer::Present
-                && !connection.is_stream()
-                && !connection.stream.has_hung_up()
-                && connection.stream.has_unread_data()
-        });
-        let tokens: Vec<u64> = overdue.map(|(token, _)| token).collect();
-        tokens.into_iter().for_each(|token| self.close(state, token));
-    }
-
-    #[cold]
-    fn give_up_departed(&mut self, state: &mut WorkerState, gap_ms: i64) {
-        let period = i64::try_from(self.period().as_millis()).unwrap_or(i64::MAX);
-        if gap_ms - period < STANDSTILL_MS_MIN || !self.server.cluster.is_on() {
-            return;
-        }
-        for client in state.clients.iter_mut().filter_map(|it| it.client.as_deref_mut()) {
-            if client.session.via == Via::Forwarding
-                && client.connection.flow.peer() == Peer::Present
-                // A proxy says itself which of its clients have given up.
-                && !client.connection.is_stream()
-                && client.connection.stream.has_hung_up()
-            {
-                self.forwarder.give_up(client, self.now);
-            }
-        }
-        self.long.note_standstill(|token| self.hangups.0.contains_key(&token));
-        // A connection may also have been accepted just before, and still be in the mailbox.
-        if let Some(own) = self.server.node.workers.get(self.number) {
-            own.mailbox.drain_if(&mut self.inbox, |it| matches!(it, WorkerMessage::Accepted(..)));
-        }
-        for message in &mut self.inbox {
-            if let WorkerMessage::Accepted(stream, admitted) = message {
-                admitted.has_given_up |= admitted.service.forwards() && stream.has_hung_up();
-            }
-        }
-        self.accept_overdue();
-    }
-
     /// A client has closed its side of the connection.
     #[cold]
     pub(super) fn on_hangup(&mut self, state: &mut WorkerState, token: u64) {
@@ -134,8 +79,7 @@ impl Worker {
 
     /// The same for a client whose request runs on another thread. Its further input stays unread.
     pub(super) fn on_hangup_while_away(&mut self, token: u64, has_unread: bool) {
-        let Some(absent) = self.long.absent(token).filter(|_| !self.hangups.0.contains_key(&token))
-        else {
+        let Some(absent) = self.long.absent(token).filter(|_| !self.hangups.has(token)) else {
             return;
         };
         let has_unread =
@@ -153,7 +97,7 @@ impl Worker {
         let flow = &client.connection.flow;
         if client.session.waiting.is_some() || client.session.is_closing() {
             self.end_departure(token);
-        } else if !self.hangups.0.contains_key(&token)
+        } else if !self.hangups.has(token)
             && (flow.awaits_commit() || flow.held_by().is_some_and(Wait::orders_writes))
         {
             let writes = remaining_writes(&self.server.node.engine, client);

@@ -9,6 +9,11 @@ use crate::observe::collect::Scope;
 const VAIN_POLLS_MAX: u32 = 4;
 /// It then tries again once in so many turns.
 const POLL_AGAIN_EVERY: u32 = 32;
+/// Spinning goes on while four of five spins find work.
+const SPIN_COST: u32 = 4;
+const DEBT_MAX: u32 = 8 * SPIN_COST;
+/// Otherwise the worker spins once in so many waits.
+const SPIN_AGAIN_EVERY: u32 = 128;
 
 /// How a worker waits.
 #[derive(Default)]
@@ -65,11 +70,33 @@ pub(super) struct Load {
     last: u64,
     reads: u32,
     switches: u32,
-    pub lone: bool,
-    pub missed: u32,
+    lone: bool,
+    /// It rises with each spin, and falls further with each that finds a request.
+    debt: u32,
+    skipped: u32,
 }
 
 impl Load {
+    /// Whether to spin before this sleep. A client whose requests mostly come later, as from behind a proxy, is not worth it.
+    #[inline]
+    pub fn begin_spinning(&mut self) -> bool {
+        if !self.lone {
+            return false;
+        }
+        self.skipped = self.skipped.wrapping_add(1);
+        let spins = self.debt < DEBT_MAX || self.skipped.is_multiple_of(SPIN_AGAIN_EVERY);
+        if spins {
+            self.debt = DEBT_MAX.min(self.debt + SPIN_COST);
+        }
+        spins
+    }
+
+    /// Spinning has found work.
+    #[inline]
+    pub fn note_spinning_paid(&mut self) {
+        self.debt = self.debt.saturating_sub(SPIN_COST + 1);
+    }
+
     pub fn note(&mut self, token: u64) {
         self.reads = self.reads.saturating_add(1);
         if token != self.last {
