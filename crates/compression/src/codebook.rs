@@ -36,6 +36,8 @@ const fn entry(codec: Option<Codec>) -> Entry {
 static UNTRAINED: [Entry; 2] =
     [entry(Some(Codec::Zstd(None))), entry(Some(Codec::Lz4(Vec::new())))];
 static TRAINED: [Entry; 256] = [const { entry(None) }; 256];
+/// How many of those have a codec.
+static DICTIONARIES: AtomicUsize = AtomicUsize::new(0);
 /// By method and class, the code with which values are compressed now.
 static CURRENT: [[AtomicU8; CLASSES]; 2] =
     [[const { AtomicU8::new(1) }; CLASSES], [const { AtomicU8::new(2) }; CLASSES]];
@@ -133,6 +135,7 @@ pub(crate) fn install(class: usize, codec: Codec) -> bool {
         if let Some(mut place) = entry_of(code).codec.try_write().filter(|place| place.is_none()) {
             CURRENT[codec.method() as usize][class].store(code, Release);
             *place = Some(codec);
+            DICTIONARIES.fetch_add(1, Relaxed);
             return true;
         }
     }
@@ -151,7 +154,7 @@ pub fn retire_unused() {
         if is_unused()
             && let Some(mut place) = entry.codec.try_write().filter(|_| is_unused())
         {
-            *place = None;
+            DICTIONARIES.fetch_sub(place.take().is_some().into(), Relaxed);
         }
     }
 }
@@ -171,13 +174,12 @@ pub struct Figures {
 
 /// The figures of the process.
 pub fn figures() -> Figures {
-    let sum = |of: fn(&Entry) -> &AtomicUsize| {
-        UNTRAINED.iter().chain(&TRAINED).map(|entry| of(entry).load(Relaxed)).sum()
-    };
-    Figures {
-        values: sum(|entry| &entry.values),
-        original_bytes: sum(|entry| &entry.bytes[0]),
-        compressed_bytes: sum(|entry| &entry.bytes[1]),
-        dictionaries: TRAINED.iter().filter(|entry| entry.codec.read().is_some()).count(),
+    let mut sum = Figures::default();
+    for entry in UNTRAINED.iter().chain(&TRAINED).filter(|entry| entry.values.load(Relaxed) > 0) {
+        let [original, compressed] = entry.bytes.each_ref().map(|bytes| bytes.load(Relaxed));
+        sum.values += entry.values.load(Relaxed);
+        sum.original_bytes += original;
+        sum.compressed_bytes += compressed;
     }
+    Figures { dictionaries: DICTIONARIES.load(Relaxed), ..sum }
 }

@@ -1,6 +1,9 @@
 //! A worker's connections by position, and its counters: what the exclusive section may see of it. It knows
 //! no socket events.
 
+mod table;
+
+pub use self::table::ClientTable;
 use crate::client::connection::Client;
 use crate::pubsub::Message;
 use crate::telemetry::recent_rates::RecentRates;
@@ -11,7 +14,7 @@ use crate::telemetry::stats::{CommandStats, Stats};
 #[derive(Default)]
 pub struct WorkerState {
     /// Connections by position; the high half of a token is the generation.
-    pub clients: Vec<ClientSlot>,
+    pub clients: ClientTable,
     /// Free positions.
     free: Vec<usize>,
     /// The clients that other threads have for a long request. There are none in the exclusive section.
@@ -121,10 +124,7 @@ impl WorkerState {
     }
 
     pub(crate) fn add_client(&mut self, client: Box<Client>) -> u64 {
-        let at = self.free.pop().unwrap_or_else(|| {
-            self.clients.push(ClientSlot::default());
-            self.clients.len() - 1
-        });
+        let at = self.free.pop().unwrap_or_else(|| self.clients.grow());
         let Some(client_slot) = self.clients.get_mut(at).filter(|slot| slot.client.is_none())
         else {
             unreachable!("a free position of the connection table is empty");
@@ -191,7 +191,7 @@ impl WorkerState {
 
 /// The connection with this token, borrowed apart from the counters.
 #[inline]
-pub(crate) fn find(client_slots: &mut [ClientSlot], token: u64) -> Option<&mut Client> {
+pub(crate) fn find(client_slots: &mut ClientTable, token: u64) -> Option<&mut Client> {
     let at = usize::try_from(token & u64::from(u32::MAX)).ok()?;
     let client_slot = client_slots.get_mut(at)?;
     if u64::from(client_slot.generation) != token >> 32 {

@@ -26,7 +26,7 @@ const ATTEMPT: Duration = Duration::from_millis(1);
 pub enum Scope {
     /// Counters and rates.
     Counters,
-    /// Also the totals over the connections, which takes a look at each of them.
+    /// Also the totals over the connections, which takes a look at those that have been active.
     All,
 }
 
@@ -39,18 +39,14 @@ fn update(board: &mut Board, number: usize, state: &WorkerState, parts: Parts<'_
 /// The totals of a state's connections, and the figures that are missing from the state.
 type Parts<'a> = (Option<Clients>, &'a [&'a Lent]);
 
-fn clients_of(state: &WorkerState) -> Clients {
-    let mut clients = Clients::default();
-    let present = state.clients.iter().filter_map(|slot| slot.client.as_deref());
-    for client in present {
-        clients.count(client.view());
-        client.session.report_requests();
-    }
-    state.away.iter().for_each(|away| clients.add(&away.counted));
-    clients
-}
-
 impl Server {
+    fn clients_of(&self, number: usize, state: &WorkerState) -> Clients {
+        let has_mail = self.node.workers.get(number).is_some_and(|it| !it.mailbox.is_empty());
+        let mut clients = state.clients.totals(has_mail);
+        state.away.iter().for_each(|away| clients.add(&away.counted));
+        clients
+    }
+
     /// The number under which the applier reports.
     pub fn applier_number(&self) -> usize {
         self.node.workers.len()
@@ -58,7 +54,7 @@ impl Server {
 
     /// Renews the report of one worker or of the applier from its locked state.
     pub fn report(&self, number: usize, state: &WorkerState, scope: Scope) {
-        let clients = (scope == Scope::All).then(|| clients_of(state));
+        let clients = (scope == Scope::All).then(|| self.clients_of(number, state));
         let stand_ins = self.node.workers.get(number).map(|worker| worker.stand_ins.lock().clone());
         let lent: Vec<&Lent> = stand_ins.iter().flatten().map(|one| &one.lent).collect();
         self.reports.change(|board| update(board, number, state, (clients, &lent)));
@@ -68,7 +64,7 @@ impl Server {
     pub fn report_together(&self, states: [(usize, &WorkerState); 2]) {
         self.reports.change(|board| {
             for (number, state) in states {
-                update(board, number, state, (Some(clients_of(state)), &[]));
+                update(board, number, state, (Some(self.clients_of(number, state)), &[]));
             }
         });
     }
@@ -82,7 +78,12 @@ impl Server {
         self.reports.change(|board| {
             for (number, state) in states.iter().enumerate() {
                 let lent = running.filter(|(worker, _)| *worker == number).map(|(_, lent)| lent);
-                update(board, number, state, (Some(clients_of(state)), lent.as_slice()));
+                update(
+                    board,
+                    number,
+                    state,
+                    (Some(self.clients_of(number, state)), lent.as_slice()),
+                );
             }
         });
     }

@@ -363,13 +363,13 @@ pub const STATS: &[Metric] = &[
         Count(s.stats.misses)
     }),
     Metric::gauge("pubsub_channels", Number, "Channels with subscribers.", |s| {
-        of(s.server.node.engine.pubsub.read().names(Space::Channel).count())
+        of(s.server.node.engine.pubsub.read().name_count(Space::Channel))
     }),
     Metric::gauge("pubsub_patterns", Number, "Patterns with subscribers.", |s| {
-        of(s.server.node.engine.pubsub.read().names(Space::Pattern).count())
+        of(s.server.node.engine.pubsub.read().name_count(Space::Pattern))
     }),
     Metric::gauge("pubsubshard_channels", Number, "Shard channels with subscribers.", |s| {
-        of(s.server.node.engine.pubsub.read().names(Space::Shard).count())
+        of(s.server.node.engine.pubsub.read().name_count(Space::Shard))
     }),
     Metric::gauge(
         "latest_fork_usec",

@@ -12,6 +12,8 @@ use crate::node::memory::AllocatorFigures;
 use crate::system::clock::Instant;
 
 const AGE_MAX: Duration = Duration::from_millis(100);
+/// The memory of the machine and of the control group is read from several files, and seldom changes.
+const LIMITS_AGE_MAX: Duration = Duration::from_secs(5);
 /// A sample of memory is also renewed when the used memory has changed by this much, because INFO shows their ratios.
 const DRIFT_MAX: usize = 256 << 10;
 
@@ -20,8 +22,17 @@ struct Sampled<T>(Mutex<Option<(Instant, T)>>);
 
 impl<T: Copy> Sampled<T> {
     fn get(&self, is_valid: impl FnOnce(&T) -> bool, read: impl FnOnce() -> T) -> T {
+        self.get_within(AGE_MAX, is_valid, read)
+    }
+
+    fn get_within(
+        &self,
+        age_max: Duration,
+        is_valid: impl FnOnce(&T) -> bool,
+        read: impl FnOnce() -> T,
+    ) -> T {
         let now = Instant::now();
-        let recent = self.0.lock().filter(|(when, value)| now - *when < AGE_MAX && is_valid(value));
+        let recent = self.0.lock().filter(|(when, value)| now - *when < age_max && is_valid(value));
         if let Some((_, value)) = recent {
             return value;
         }
@@ -50,12 +61,15 @@ static MEMORY: Sampled<ProcessMemory> = Sampled(Mutex::new(None));
 
 /// A recent sample that fits this many used bytes.
 pub fn memory(node: &Node, used: usize) -> ProcessMemory {
-    let read = || ProcessMemory {
-        used,
-        resident: crate::system::resident::bytes().unwrap_or(0),
-        allocator: (node.memory.figures)(),
-        machine: machine::memory_of_machine().and_then(|bytes| bytes.try_into().ok()).unwrap_or(0),
-        usable: machine::memory().and_then(|bytes| bytes.try_into().ok()).unwrap_or(0),
+    static LIMITS: Sampled<[usize; 2]> = Sampled(Mutex::new(None));
+    let limits = || {
+        let bytes = [machine::memory_of_machine(), machine::memory()];
+        bytes.map(|bytes| bytes.and_then(|bytes| bytes.try_into().ok()).unwrap_or(0))
+    };
+    let read = || {
+        let [machine, usable] = LIMITS.get_within(LIMITS_AGE_MAX, |_| true, limits);
+        let resident = crate::system::resident::bytes().unwrap_or(0);
+        ProcessMemory { used, resident, allocator: (node.memory.figures)(), machine, usable }
     };
     MEMORY.get(|sample| sample.used.abs_diff(used) < DRIFT_MAX, read)
 }

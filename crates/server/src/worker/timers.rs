@@ -180,7 +180,8 @@ impl Worker {
 
     /// Consumers that wait with CLAIM look again, since no write announces that an entry has become idle.
     fn offer_idle_entries(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        if self.server.is_paused(true, self.now)
+        if state.clients.totals(false).blocked == 0
+            || self.server.is_paused(true, self.now)
             || !self.server.cluster.is_before_deadline(self.now)
         {
             return;
@@ -222,12 +223,7 @@ impl Worker {
 
     /// Notes the recent past, for those who ask.
     fn beat(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        let mut buffers = [0; 2];
-        for client in state.clients.iter().filter_map(|client_slot| client_slot.client.as_deref()) {
-            let [input, output] = &mut buffers;
-            *input = (*input).max(client.connection.input.len());
-            *output = (*output).max(client.session.unsent());
-        }
+        let buffers = state.clients.totals(false).largest;
         let Stats { commands, bytes_in, bytes_out, turns, turn_nanos, .. } = state.stats;
         let counts = Activity { commands, received: bytes_in, sent: bytes_out, turns, turn_nanos };
         state.recent_rates.beat(Instant::now(), counts, buffers);

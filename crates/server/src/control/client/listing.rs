@@ -24,7 +24,7 @@ pub(super) fn list(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Co
     let own = Some(call.client()).filter(|_| !filter.skip_me);
     let others = call.others.iter().flat_map(|others| others.iter());
     let others = others
-        .flat_map(|state| &state.clients)
+        .flat_map(|state| state.clients.iter())
         .filter_map(|client_slot| client_slot.client.as_deref());
     let others = others.filter(|client| !client.session.is_gone());
     let (replicas, primary) = links(call.runner.server);

@@ -136,7 +136,7 @@ impl Writer {
 
 /// What output depends on may be places in a journal that is no more. The base will have all of it.
 fn forget_dependencies(server: &dyn DurabilityHost, states: &mut Others<'_>) {
-    let client_slots = states.iter_mut().flat_map(|state| &mut state.clients);
+    let client_slots = states.iter_mut().flat_map(|state| state.clients.iter_mut());
     client_slots.filter_map(|client_slot| client_slot.client.as_mut()).for_each(|client| {
         // In no-loss mode they also stand for what the replicas must acknowledge.
         if !server.durability().gate.awaits_replicas() {
