@@ -123,8 +123,12 @@ pub fn end_of_log(server: &Server, count: usize) -> String {
 
 /// The resident bytes of a process.
 pub fn resident(process: u32) -> Result<u64> {
+    memory_field(process, "VmRSS:")
+}
+
+/// The bytes in the line of a process's status that begins with `label`.
+pub fn memory_field(process: u32, label: &str) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
-    let kib =
-        status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next());
-    Ok(kib.context("the process has no VmRSS")?.parse::<u64>()? * 1024)
+    let kib = status.lines().find_map(|line| line.strip_prefix(label)?.split_whitespace().next());
+    Ok(kib.with_context(|| format!("the process has no {label}"))?.parse::<u64>()? * 1024)
 }

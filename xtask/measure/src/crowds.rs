@@ -1,5 +1,7 @@
 //! `cargo xtask measure crowds`: whether a client or a subscription costs more in a larger crowd. The figures are sums over a
-//! primary and its replica. The task fails if one of them more than doubles from N to 10 N.
+//! primary and its replica. The task fails if one of them more than doubles from N to 10 N. [`beside`] adds the cost for a bystander.
+
+mod beside;
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -23,6 +25,10 @@ enum Crowd {
     Blocked(&'static str),
     /// Each is a name that one connection adds with the first command, and later removes with the second.
     Names(&'static str, &'static str),
+    /// Each is created by these commands of one connection, and stays.
+    Definitions(&'static [&'static str]),
+    /// Each is a library with one function, and stays.
+    Functions,
 }
 
 const CROWDS: &[(&str, Crowd)] = &[
@@ -52,15 +58,29 @@ pub struct Args {
     /// Each figure is the median of so many rounds.
     #[arg(long, default_value_t = 3, value_parser = positive::<usize>())]
     rounds: usize,
+    /// Measures only the cost for a bystander.
+    #[arg(long)]
+    only_bystander: bool,
     /// The crowds to measure; all by default.
-    #[arg(value_parser = CROWDS.iter().map(|(name, _)| *name).collect::<Vec<_>>())]
+    #[arg(value_parser = CROWDS.iter().map(|it| it.0).chain(beside::DEFINITIONS.iter().map(|it| it.0)).collect::<Vec<_>>())]
     crowds: Vec<String>,
 }
 
-/// Prints one line for each crowd and port.
+/// Prints the costs for a bystander, and then those for the members.
 pub fn run(args: &Args) -> Result<()> {
+    allow_many_files()?;
+    beside::run(args)?;
+    if args.only_bystander { Ok(()) } else { members(args) }
+}
+
+/// Raises this process's limit of open files as far as it may.
+pub fn allow_many_files() -> Result<()> {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    Ok(setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?)
+}
+
+/// Prints one line for each crowd and port.
+fn members(args: &Args) -> Result<()> {
     let setup =
         servers::setup(&args.subject.measured()?).option("maxclients", 11 * args.size + GROUP);
     let setup = setup.option("workers", 2).option("cluster-node-timeout", 60_000).cluster(1, 1);
@@ -99,22 +119,42 @@ fn median(rounds: &[[f64; 3]], column: usize) -> f64 {
     figures[figures.len() / 2]
 }
 
-/// Returns the microseconds to join and to leave, and the bytes, for each member.
-fn play(crowd: &Crowd, size: usize, nodes: &[Server], port: u16) -> Result<[f64; 3]> {
-    let memory = || nodes.iter().map(|node| node.figure("used_memory") as f64).sum::<f64>();
-    let numbered = |line: &str, number: &usize| line.replace('#', &number.to_string());
-    let (mut first, mut clients) = (Client::try_to(port)?, Vec::new());
-    let (numbers, empty): (Vec<usize>, _) = ((0..size).collect(), memory());
-    let joining = micros_of(nodes, &numbers, |group| {
+fn numbered(line: &str, number: &usize) -> String {
+    line.replace('#', &number.to_string())
+}
+
+/// The connections of a crowd.
+struct Members {
+    /// The connection that adds names and definitions.
+    first: Client,
+    clients: Vec<Client>,
+}
+
+impl Members {
+    fn to(port: u16) -> Result<Members> {
+        Ok(Members { first: Client::try_to(port)?, clients: Vec::new() })
+    }
+
+    fn join(&mut self, crowd: &Crowd, group: &[usize]) -> Result<()> {
+        let Members { first, clients } = self;
+        let mut add = |lines: &[&str]| {
+            let all = group.iter().flat_map(|it| lines.iter().map(move |line| numbered(line, it)));
+            Ok(first.try_pipeline(all).map(drop)?)
+        };
         let (lines, replies) = match crowd {
-            Crowd::Names(add, _) => {
-                return Ok(first
-                    .try_pipeline(group.iter().map(|it| numbered(add, it)))
-                    .map(drop)?);
+            Crowd::Names(line, _) => return add(&[line]),
+            Crowd::Definitions(lines) => return add(lines),
+            Crowd::Functions => {
+                let code = |it| {
+                    format!("#!lua name=l{it}\nredis.register_function('f{it}', function() end)")
+                };
+                let load = |it| ["FUNCTION".to_owned(), "LOAD".to_owned(), code(it)];
+                return Ok(first.try_pipeline(group.iter().map(load)).map(drop)?);
             }
             Crowd::Clients(lines) => (lines.to_vec(), lines.len()),
             Crowd::Blocked(line) => (vec!["PING", line], 1),
         };
+        let port = first.socket().peer_addr()?.port();
         for number in group {
             clients.push(Client::try_to(port)?);
             clients[*number].try_send_all(lines.iter().map(|line| numbered(line, number)))?;
@@ -123,7 +163,16 @@ fn play(crowd: &Crowd, size: usize, nodes: &[Server], port: u16) -> Result<[f64;
             (0..replies).try_for_each(|_| clients[*number].try_read().map(drop))?;
         }
         Ok(())
-    })?;
+    }
+}
+
+/// Returns the microseconds to join and to leave, and the bytes, for each member.
+fn play(crowd: &Crowd, size: usize, nodes: &[Server], port: u16) -> Result<[f64; 3]> {
+    let memory = || nodes.iter().map(|node| node.figure("used_memory") as f64).sum::<f64>();
+    let mut members = Members::to(port)?;
+    let (numbers, empty): (Vec<usize>, _) = ((0..size).collect(), memory());
+    let joining = micros_of(nodes, &numbers, |group| members.join(crowd, group))?;
+    let Members { mut first, mut clients } = members;
     if let Crowd::Blocked(_) = crowd {
         until("all are blocked", || nodes[0].figure("blocked_clients") == size as u64);
     }

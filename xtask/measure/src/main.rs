@@ -21,6 +21,7 @@ mod stages;
 mod stall;
 mod storage;
 mod tls;
+mod unusual;
 mod user_limits;
 mod vectors;
 
@@ -40,7 +41,7 @@ enum Task {
     Compare(compare::Args),
     /// What a second worker adds under each kind of load, and the rate by the number of workers.
     Cores(compare::cores::Args),
-    /// CPU time and memory per client or subscription, in a crowd and in one ten times as large.
+    /// What a crowd costs its members and a bystander, and one ten times as large.
     Crowds(crowds::Args),
     /// How long a cluster of six nodes takes no writes.
     Failover(failover::Args),
@@ -84,6 +85,8 @@ enum Task {
     Storage(storage::Args),
     /// CPU time of everyday work beside Valkey and Redis.
     Table(compare::table::Args),
+    /// INFO, many listeners, large values and small caches, beside Valkey and Redis.
+    Unusual(unusual::Args),
     /// The p99 of one user beside another that sends ten times its max-rate.
     UserLimits(user_limits::Args),
     /// Vector search on real embeddings.
@@ -118,6 +121,7 @@ fn main() -> Result<()> {
         Task::SteadyRate(args) => compare::steady::run(&args),
         Task::Storage(args) => storage::run(&args),
         Task::Table(args) => compare::table::run(&args),
+        Task::Unusual(args) => unusual::run(&args),
         Task::UserLimits(args) => user_limits::run(&args),
         Task::Vectors(args) => vectors::run(&args),
     }

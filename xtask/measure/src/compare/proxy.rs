@@ -93,6 +93,9 @@ pub fn run(args: &Args) -> Result<()> {
     row("Together, over Valkey behind twemproxy", both.map(|it| it.together), 0.9);
     let both = bench.compare([&own_tls, &balanced_tls], &format!("{BUSY} -k 0"), 1500)?;
     row("The server with TLS and new connections, over HAProxy", both.map(|it| it.server), 0.05);
+    let both = bench.compare([&floor, &balanced], "-c 1 -d 100", 20_000)?;
+    row("Behind HAProxy, one connection: the server, over Valkey", both.map(|it| it.server), 1.0);
+    row("Behind HAProxy, one connection: p50", both.map(|it| it.p50), 1.0);
     for (title, options, requests) in [
         ("One connection", "-c 1 -d 100", 20_000),
         ("8,000 a second", "-c 50 -d 100 --rps 8000", 8000),
