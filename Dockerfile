@@ -1,31 +1,27 @@
-# Builds both tags of the image from a clone, with Docker 23 or later, or with podman:
+# Builds both tags of the image from a clone, with Docker or podman, in 2 GiB of memory:
 #
 #     docker build -t larder .
 #     docker build -t larder:compat --target compat .
 #
-# Add `--platform linux/amd64` or `linux/arm64` for the other architecture. The compiler still runs natively. podman 4.3 must then be
-# told this machine's own platform, as in `--build-arg BUILDPLATFORM=linux/amd64`.
+# Add `--platform linux/amd64` or `linux/arm64` for the other architecture, which needs buildx. The compiler still runs natively.
+# podman 4.3 must then be told this machine's own platform, as in `--build-arg BUILDPLATFORM=linux/amd64`.
 #
 # `cargo xtask package` takes its two Containerfiles from the last two stages, so the images are defined only here.
 
 # Another image must be based on Debian or Ubuntu, and have cargo, a C compiler and make.
 ARG RUST_IMAGE=docker.io/library/rust:1.95.0-bookworm
 
-FROM --platform=$BUILDPLATFORM $RUST_IMAGE AS build
-# podman leaves it empty when Compose asks for the build.
+# Without the buildx plugin, Docker knows neither these variables nor cache mounts.
+FROM --platform=${BUILDPLATFORM:-linux} $RUST_IMAGE AS build
+# podman too leaves it empty when Compose asks for the build.
 ARG TARGETARCH
 WORKDIR /source
 COPY rust-toolchain.toml packaging/install-build-tools.sh ./
 RUN sh install-build-tools.sh "${TARGETARCH:-$(dpkg --print-architecture)}"
 COPY . .
-# Cargo compares modification times, and the cache may hold the newer build of another clone. So all own files count as changed.
-RUN --mount=type=cache,id=larder-registry,target=/usr/local/cargo/registry,sharing=locked \
-    --mount=type=cache,id=larder-target,target=/source/target,sharing=locked \
-    find crates xtask -name '*.rs' -exec touch {} + && \
-    rm -rf target/tools && \
-    cargo xtask images --target "${TARGETARCH:-$(dpkg --print-architecture)}" && \
-    cp -a target/package /images && \
-    rm /images/*/Containerfile /images/*/.dockerignore
+RUN cargo xtask images --target "${TARGETARCH:-$(dpkg --print-architecture)}" && \
+    mv target/package /images && \
+    rm -r target /images/*/Containerfile /images/*/.dockerignore
 
 # The tag that replaces the images of Redis, Valkey and Bitnami.
 FROM scratch AS compat

@@ -4,6 +4,7 @@
 
 mod debian;
 mod images;
+mod jobs;
 mod licences;
 pub mod release;
 mod shells;
@@ -147,14 +148,8 @@ fn build(target: &str) -> Result<PathBuf> {
     let folder = root().join("target/static");
     let flags = std::env::var("RUSTFLAGS").unwrap_or_default();
     let mut cargo = Command::new("cargo");
-    cargo.current_dir(root()).args([
-        "build",
-        "--locked",
-        "--profile",
-        "dist",
-        "--package",
-        "larder-cli",
-    ]);
+    cargo.current_dir(root()).args(["build", "--locked", "--release", "--package", "larder-cli"]);
+    cargo.args(jobs::arguments());
     cargo.args(["--target", target, "--target-dir"]).arg(&folder);
     let machine = target.split('-').next().unwrap_or(target);
     if machine != std::env::consts::ARCH {
@@ -164,12 +159,10 @@ fn build(target: &str) -> Result<PathBuf> {
             cargo.env(variable, format!("{machine}-linux-gnu-gcc"));
         }
     }
-    // In the place of the value in .cargo/config.toml, which has jemalloc built with less optimisation.
-    cargo.env("MAKEFLAGS", "");
     // By default getrandom looks its system call up with dlsym. That fails in a static program, which would then need /dev/urandom.
     let own = r#"-C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom""#;
     run_program(cargo.env("RUSTFLAGS", format!("{flags} {own}")))?;
-    Ok(folder.join(target).join("dist/larder"))
+    Ok(folder.join(target).join("release/larder"))
 }
 
 fn triple(target: &str) -> String {
