@@ -135,6 +135,7 @@ def without_password(podman: Podman) -> None:
         assert served in server.ask(request, port=port) and refused in server.ask(request, port=port, source=STRANGER)
     assert server.ask("CONFIG SET protected-mode yes") == "+OK" and server.ask("PING").startswith("-DENIED")
     assert Container(podman, COMPAT, ["--protected-mode", "yes"]).ready().ask("PING").startswith("-DENIED")
+    assert Container(podman, COMPAT, [], ["--env=ALLOW_EMPTY_PASSWORD=yes"]).ready().ask("PING", source=STRANGER) == "+PONG"
     assert Container(podman, COMPAT, ["--protected-mode", "no"]).ready().ask("PING", source=STRANGER) == "+PONG"
 
 
@@ -222,11 +223,14 @@ def variables(podman: Podman) -> None:
 
 def bitnami_compose(podman: Podman) -> None:
     login = f"AUTH {PASSWORD}"
-    folder = volume_with_data(podman, 1001, 1001, *AOF, "--save", "")
+    # A named volume of that image belongs to root, and only its files to the image's user.
+    folder = volume_with_data(podman, 0, 1001, *AOF, "--save", "")
+    assert "--user 1001" in Container(podman, COMPAT, [], [*HARDENED, f"--volume={folder}:/bitnami/redis/data"]).refusal()
     flags = [f"--env=REDIS_PASSWORD={PASSWORD}", "--env=REDIS_REPLICATION_MODE=master", "--env=REDIS_DISABLE_COMMANDS=FLUSHDB,FLUSHALL"]
     primary = Container(podman, COMPAT, [], [*flags, f"--volume={folder}:/bitnami/redis/data"]).ready()
     primary.needs_password()
     assert primary.ask(login, "EXISTS kept") == ":1" and primary.users() == {1001}
+    assert {(path.stat().st_uid, path.stat().st_gid) for path in [folder, *folder.rglob("*")]} == {(1001, 0)}
     assert "unknown command" in primary.ask(login, "FLUSHALL")
     for prefix, mode, word in ("REDIS", "slave", "MASTER"), ("VALKEY", "replica", "PRIMARY"):
         pairs = {"REPLICATION_MODE": mode, f"{word}_HOST": primary.address, f"{word}_PASSWORD": PASSWORD, "PORT_NUMBER": 7000}
@@ -265,6 +269,10 @@ def bitnami_chart(podman: Podman) -> None:
     replica.awaits_key(f"AUTH {PASSWORD}")
     probe = 'REDISCLI_AUTH=$(<"$REDIS_PASSWORD_FILE") timeout -s 15 30 redis-cli -h localhost ping | awk "{print \\$1}"'
     assert replica.run("/bin/bash", "-ec", probe) == (0, "PONG")
+    until("the probe's orphan is collected", lambda: "timeout" not in replica.run("ps")[1])
+    # With `useHostnames=false`, the chart's start script resolves the pod's name.
+    assert "127.0.0.1" in replica.run("sh", "-c", "getent hosts localhost | awk '{print $1}'")[1].split()
+    assert replica.run("getent", "hosts", "")[0] == 2 and replica.run("getent", "passwd", "root")[0] == 1
 
 
 def cluster_tools(podman: Podman) -> None:

@@ -5,6 +5,8 @@
 mod bitnami;
 pub mod compat;
 mod environment;
+pub mod getent;
+pub mod orphans;
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};

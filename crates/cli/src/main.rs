@@ -63,6 +63,9 @@ fn main() -> ExitCode {
     if is_called("check-rdb") || is_called("check-aof") {
         args.insert(0, "check".into());
     }
+    if is_called("getent") {
+        return container::getent::run(&args);
+    }
     container::choose_subcommand(&program, &mut args);
     if is_called("sentinel") || args.iter().any(|arg| arg == "--sentinel") {
         complain(
@@ -138,6 +141,9 @@ fn serve(
         return finish(Err(reason));
     }
     if let Err(reason) = container::compat::give_up_root(&raw) {
+        return finish(Err(reason));
+    }
+    if let Err(reason) = container::orphans::collect() {
         return finish(Err(reason));
     }
     broken::end_at_once();

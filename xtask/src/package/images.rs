@@ -16,7 +16,8 @@ use crate::foreign::root;
 const LINKS: [&str; 6] =
     ["redis-server", "valkey-server", "keydb-server", "memcached", "redis-cli", "valkey-cli"];
 /// Only the tag `compat` has these. As a Sentinel, the program says what to use instead.
-const FURTHER_LINKS: [&str; 6] = [
+const FURTHER_LINKS: [&str; 7] = [
+    "getent",
     "redis-check-aof",
     "redis-check-rdb",
     "redis-sentinel",

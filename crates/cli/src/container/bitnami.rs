@@ -364,8 +364,12 @@ impl<'e> Translation<'e> {
     /// `is_alone` says that no argument or file could set a password.
     fn add_access(&mut self, is_alone: bool) -> Result<(), String> {
         let has_users = self.find(&["ACLFILE"])?.is_some();
+        // A misspelt value must not open the server.
+        let allowed = self.environment.value("ALLOW_EMPTY_PASSWORD")?.unwrap_or_default();
+        let is_open = ["yes", "true", "1"].iter().any(|word| allowed.eq_ignore_ascii_case(word));
         match self.password(&["PASSWORD"])? {
             Some(password) => self.add("requirepass", &[&password]),
+            None if is_open => self.add("protected-mode", &["no"]),
             None if is_alone
                 && !has_users
                 && self.environment.switch("ALLOW_EMPTY_PASSWORD") == Some(false) =>

@@ -18,6 +18,8 @@ use crate::memcached::user;
 const SWITCH: &str = "LARDER_COMPAT_IMAGE";
 /// The user and the group of both tags, and the user of the other images' files.
 const USER: u32 = 999;
+/// The user of Bitnami's images, whose group is root's.
+const BITNAMI_USER: u32 = 1001;
 /// `dir` holds files, and the folder of the AOF.
 const DEPTH: usize = 2;
 
@@ -88,7 +90,7 @@ pub fn require_choice_of_aof(raw: &RawConfig) -> Result<(), String> {
 }
 
 /// In that tag, a process of root becomes the owner of `dir`, and that user gets the files in it. If root owns the folder, the
-/// image's user gets that too.
+/// user of the replaced image gets that too.
 ///
 /// # Errors
 /// The container lacks the right to change its user.
@@ -99,9 +101,7 @@ pub fn give_up_root(raw: &RawConfig) -> Result<(), String> {
     }
     let config = raw.parse().map_err(|error| error.to_string())?;
     let folder = fs::canonicalize(&config.dir).ok().filter(|folder| folder.parent().is_some());
-    let owner = folder.as_ref().and_then(|it| it.metadata().ok()).filter(|it| it.uid() != 0);
-    let (uid, gid) = owner.map_or((USER, USER), |it| (it.uid(), it.gid()));
-    let gid = if gid == 0 { USER } else { gid };
+    let (uid, gid) = folder.as_deref().map_or((USER, USER), user_of);
     if let Some(folder) = folder.filter(|_| !environment.is_on("SKIP_FIX_PERMS")) {
         take_over(&folder, uid, gid, DEPTH);
     }
@@ -117,6 +117,25 @@ pub fn give_up_root(raw: &RawConfig) -> Result<(), String> {
     Ok(())
 }
 
+/// The user and group for a data folder. The replaced image must still be able to use the folder afterwards, and Bitnami's never
+/// runs as root, so it cannot take the files back.
+fn user_of(folder: &Path) -> (u32, u32) {
+    let owner = folder.metadata().map_or((0, 0), |it| (it.uid(), it.gid()));
+    let entries = folder.read_dir().into_iter().flatten().flatten();
+    let mut owners_of_files = entries.filter_map(|entry| Some(entry.metadata().ok()?.uid()));
+    let is_bitnami = folder.starts_with("/bitnami") || owners_of_files.any(|it| it == BITNAMI_USER);
+    choose_user(owner, is_bitnami)
+}
+
+fn choose_user(owner: (u32, u32), is_bitnami: bool) -> (u32, u32) {
+    match owner {
+        (0, _) if is_bitnami => (BITNAMI_USER, 0),
+        (0, _) => (USER, USER),
+        (uid, 0) if uid != BITNAMI_USER => (uid, USER),
+        _ => owner,
+    }
+}
+
 /// Follows no link. A failure is no error, because a file may be mounted read-only, and the server reports a folder that it
 /// cannot write.
 fn take_over(path: &Path, uid: u32, gid: u32, depth: usize) {
@@ -128,5 +147,20 @@ fn take_over(path: &Path, uid: u32, gid: u32, depth: usize) {
     }
     if about.uid() != uid && (about.is_dir() || about.is_file()) {
         let _ = lchown(path, Some(uid), Some(gid));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_keeps_a_user_that_the_replaced_image_has() {
+        assert_eq!(choose_user((0, 0), false), (999, 999));
+        assert_eq!(choose_user((0, 0), true), (1001, 0));
+        // The second start must choose as the first did.
+        assert_eq!(choose_user((1001, 0), true), (1001, 0));
+        assert_eq!(choose_user((1000, 0), true), (1000, 999));
+        assert_eq!(choose_user((1000, 100), false), (1000, 100));
     }
 }
