@@ -4,16 +4,17 @@
 #     docker build -t larder:compat --target compat .
 #
 # Add `--platform linux/amd64` or `linux/arm64` for the other architecture, which needs buildx. The compiler still runs natively.
-# podman 4.3 must then be told this machine's own platform, as in `--build-arg BUILDPLATFORM=linux/amd64`.
+# podman 4.3 must then be told this machine's own platform, as in `--build-arg COMPILER_PLATFORM=linux/amd64`.
 #
 # `cargo xtask package` takes its two Containerfiles from the last two stages, so the images are defined only here.
 
 # Another image must be based on Debian or Ubuntu, and have cargo, a C compiler and make.
 ARG RUST_IMAGE=docker.io/library/rust:1.95.0-bookworm
+# Without buildx, Docker has no BUILDPLATFORM and no cache mounts. podman 4.3 would refuse this default in the line FROM itself.
+ARG COMPILER_PLATFORM=${BUILDPLATFORM:-linux}
 
-# Without the buildx plugin, Docker knows neither these variables nor cache mounts.
-FROM --platform=${BUILDPLATFORM:-linux} $RUST_IMAGE AS build
-# podman too leaves it empty when Compose asks for the build.
+FROM --platform=$COMPILER_PLATFORM $RUST_IMAGE AS build
+# It is empty without buildx, and in podman when Compose asks for the build.
 ARG TARGETARCH
 WORKDIR /source
 COPY rust-toolchain.toml packaging/install-build-tools.sh ./

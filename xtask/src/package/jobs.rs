@@ -4,8 +4,8 @@
 use std::fs;
 use std::thread::available_parallelism;
 
-/// The memory for each compiler. That of the server needs more, but all others need less.
-const BYTES_PER_JOB: u64 = 3 << 29;
+/// The memory for each compiler. The two largest need about 1.7 and 1.3 GB, and can run at the same time.
+const BYTES_PER_JOB: u64 = 1792 << 20;
 /// The largest crates, whose few code generation units set the peak of the memory.
 const LARGE_CRATES: [&str; 2] = ["larder-cli", "larder-server"];
 /// A container's own limit, with version 2 and version 1 of control groups.
@@ -50,7 +50,7 @@ mod tests {
         assert_eq!(arguments[0], "--jobs=1");
         assert!(arguments[2].ends_with("larder-server.codegen-units=16"));
         assert_eq!(arguments_for(8, 1 << 30), arguments);
-        assert_eq!(arguments_for(8, 6 << 30), ["--jobs=4"]);
+        assert_eq!(arguments_for(8, 6 << 30), ["--jobs=3"]);
         assert_eq!(arguments_for(2, u64::MAX), ["--jobs=2"]);
     }
 }
