@@ -13,6 +13,9 @@ const ATTEMPTS_DEFAULT: u32 = 10;
 /// How a bucket is reached. It has no `Debug`, so that the keys cannot reach a log.
 pub(crate) struct Settings {
     pub bucket: rusty_s3::Bucket,
+    style: UrlStyle,
+    /// The endpoint that a variable names. Without one, each region has its own at Amazon.
+    own_endpoint: Option<String>,
     pub keys: Keys,
     /// The headers that ask the store to encrypt a new object.
     pub encryption: Vec<(&'static str, String)>,
@@ -30,7 +33,7 @@ impl Settings {
         let region = variables
             .first(&["AWS_REGION", "AWS_DEFAULT_REGION"])
             .unwrap_or("us-east-1".to_owned());
-        if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)) {
+        if !is_region(&region) {
             return Err("AWS_REGION must be the name of a region, such as eu-west-1".to_owned());
         }
         let endpoint =
@@ -40,12 +43,10 @@ impl Settings {
             .flag("AWS_VIRTUAL_HOSTED_STYLE_REQUEST")?
             .unwrap_or(endpoint.is_none() && !name.contains('.'));
         let style = if is_virtual { UrlStyle::VirtualHost } else { UrlStyle::Path };
+        let own_endpoint = endpoint.clone();
         let endpoint = endpoint.unwrap_or_else(|| variables::amazon("s3", &region));
         let keys = Keys::choose(variables, &region, timeout)?;
-        let bucket = endpoint
-            .parse()
-            .ok()
-            .and_then(|url| rusty_s3::Bucket::new(url, style, name.to_owned(), region).ok())
+        let bucket = bucket_at(&endpoint, style, name, &region)
             .ok_or("AWS_ENDPOINT_URL must be a URL such as https://HOST or http://HOST:PORT")?;
         let attempts = match variables.first(&["AWS_MAX_ATTEMPTS"]).map(|text| text.parse()) {
             None => ATTEMPTS_DEFAULT,
@@ -54,8 +55,30 @@ impl Settings {
         };
         let url = variables::url("AWS_ENDPOINT_URL", bucket.base_url().as_str())?;
         let agent = transport::agent(&url, variables.one("AWS_CA_BUNDLE"), timeout)?;
-        Ok(Settings { agent, bucket, keys, encryption: encryption(variables)?, attempts })
+        let encryption = encryption(variables)?;
+        Ok(Settings { agent, bucket, style, own_endpoint, keys, encryption, attempts })
     }
+
+    /// The same bucket in the region that the store has named. `None` if that is no region's name.
+    pub fn bucket_in(&self, region: &str) -> Option<rusty_s3::Bucket> {
+        // The name becomes a part of Amazon's host name.
+        let region = Some(region).filter(|region| is_region(region))?;
+        let endpoint = self.own_endpoint.clone().unwrap_or_else(|| variables::amazon("s3", region));
+        bucket_at(&endpoint, self.style, self.bucket.name(), region)
+    }
+}
+
+fn is_region(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+}
+
+fn bucket_at(
+    endpoint: &str,
+    style: UrlStyle,
+    name: &str,
+    region: &str,
+) -> Option<rusty_s3::Bucket> {
+    rusty_s3::Bucket::new(endpoint.parse().ok()?, style, name.to_owned(), region.to_owned()).ok()
 }
 
 fn encryption(variables: Variables<'_>) -> Result<Vec<(&'static str, String)>, String> {

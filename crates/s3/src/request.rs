@@ -1,5 +1,6 @@
 //! Signs and sends one request, and repeats it while its failure is temporary. It must never know what a request is for.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -42,13 +43,20 @@ impl<'a> Request<'a> {
 /// The connections to one bucket.
 pub(crate) struct Client {
     settings: Settings,
+    /// The bucket in its real region, once the store has corrected AWS_REGION. On EKS, that variable names the cluster's region.
+    corrected: OnceLock<rusty_s3::Bucket>,
     has_answered: AtomicBool,
     pub retries: AtomicU64,
 }
 
 impl Client {
     pub fn new(settings: Settings) -> Client {
-        Client { settings, has_answered: AtomicBool::new(false), retries: AtomicU64::new(0) }
+        Client {
+            settings,
+            corrected: OnceLock::new(),
+            has_answered: AtomicBool::new(false),
+            retries: AtomicU64::new(0),
+        }
     }
 
     /// Runs `attempt` until it succeeds, fails for good, or has used up its attempts.
@@ -81,7 +89,9 @@ impl Client {
 
     /// Makes one attempt. A status other than success is an error.
     pub fn send(&self, request: Request<'_>) -> Result<Response<Body>, Error> {
+        let was_corrected = self.corrected.get().is_some();
         match self.sign_and_send(request) {
+            Err(_) if !was_corrected && self.corrected.get().is_some() => self.send(request),
             Err(error) if error.has_code("ExpiredToken") && self.settings.keys.discard() => {
                 self.sign_and_send(request)
             }
@@ -90,7 +100,8 @@ impl Client {
     }
 
     fn sign_and_send(&self, request: Request<'_>) -> Result<Response<Body>, Error> {
-        let Settings { bucket, keys, agent, encryption, .. } = &self.settings;
+        let Settings { keys, agent, encryption, .. } = &self.settings;
+        let bucket = self.bucket();
         let credentials = keys.current()?;
         // The store checks this digest, and buckets with Object Lock demand it.
         let digest = Base64::encode_string(&Md5::digest(request.body));
@@ -125,12 +136,25 @@ impl Client {
         if status.is_success() {
             return Ok(response);
         }
+        let named = header(&response, "x-amz-bucket-region").map(str::to_owned);
         let text = self.text(response).unwrap_or_default();
+        if matches!(status.as_u16(), 301 | 307 | 400)
+            && let Some(region) = named.or_else(|| xml::region(&text))
+            && region != bucket.region()
+            && let Some(real) = self.settings.bucket_in(&region)
+        {
+            // Only the first correction counts, so that a store cannot send the client in circles.
+            let _ = self.corrected.set(real);
+        }
         Err(xml::error(status.as_u16(), &text).unwrap_or_else(|| Error::Refused {
             status: status.as_u16(),
             code: status.canonical_reason().unwrap_or("Error").to_owned(),
             message: "no explanation in the format of S3".to_owned(),
         }))
+    }
+
+    fn bucket(&self) -> &rusty_s3::Bucket {
+        self.corrected.get().unwrap_or(&self.settings.bucket)
     }
 
     pub fn text(&self, response: Response<Body>) -> Result<String, Error> {
@@ -139,7 +163,7 @@ impl Client {
     }
 
     pub fn broken(&self, error: ureq::Error) -> Error {
-        Error::of_transport(self.settings.bucket.base_url().authority(), error)
+        Error::of_transport(self.bucket().base_url().authority(), error)
     }
 }
 

@@ -178,6 +178,28 @@ fn a_lasting_error_is_not_repeated_and_names_its_cure_but_no_secret() {
 }
 
 #[test]
+fn the_region_that_a_refusal_names_is_used_from_then_on() {
+    let moved = |region| reply(301, &format!("x-amz-bucket-region: {region}\r\n"), "");
+    let in_body = reply(400, "", "<Error><Code>Wrong</Code><Region>eu-north-1</Region></Error>");
+    for first in [moved("eu-north-1"), in_body] {
+        let (bucket, seen) = store(vec![first, reply(200, "", ""), moved("eu-west-1")]);
+        bucket.put("a", b"1").unwrap();
+        assert!(bucket.put("b", b"2").unwrap_err().advice().contains("AWS_REGION"));
+        let signed: Vec<bool> = seen.try_iter().map(|it| it.head.contains("eu-north-1")).collect();
+        assert_eq!(signed, [false, true, true]);
+    }
+}
+
+#[test]
+fn a_corrected_region_changes_only_the_host_at_amazon() {
+    let variable = |name: &str| Some(KEYS.iter().find(|it| it.0 == name)?.1.to_owned());
+    let settings = Settings::read("b", &variable, TIMEOUT).unwrap();
+    let url = |region| Some(settings.bucket_in(region)?.base_url().to_string());
+    assert_eq!(url("eu-north-1").unwrap(), "https://b.s3.eu-north-1.amazonaws.com/");
+    assert_eq!((url("example.com/"), url("")), (None, None));
+}
+
+#[test]
 fn a_wrong_variable_is_named() {
     let endpoint = ("AWS_ENDPOINT_URL", "https://127.0.0.1:1");
     for wrong in [

@@ -28,6 +28,12 @@ pub fn error(status: u16, text: &str) -> Option<Error> {
     Some(Error::Refused { status, code: short("Code"), message: short("Message") })
 }
 
+/// The bucket's region, if an error document names it.
+pub(crate) fn region(text: &str) -> Option<String> {
+    let document = parse(text, "Error").ok()?;
+    Some(field(document.root_element(), "Region").to_owned()).filter(|name| !name.is_empty())
+}
+
 /// The reply to ListObjectsV2, with whole keys and prefixes.
 ///
 /// # Errors
