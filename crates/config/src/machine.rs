@@ -61,7 +61,14 @@ fn limit(groups: &str, mount: &Path) -> Option<u64> {
         let limits = paths.filter_map(|path| {
             fs::read_to_string(folder.join(path)).ok()?.trim().parse::<u64>().ok()
         });
-        limits.min()
+        // A container may see only its own group, as on Fargate, where the limit is that of the task above it.
+        let inherited = group.ancestors().filter_map(|group| {
+            let figures = fs::read_to_string(folder.join(group).join("memory.stat")).ok()?;
+            let line = figures.lines().find_map(|it| it.strip_prefix("hierarchical_memory_limit "));
+            line?.parse().ok()
+        });
+        // Only the first version has that figure.
+        limits.chain(inherited.take(usize::from(!controllers.is_empty()))).min()
     };
     // The first version has no word for "none", but a number of nearly 2^63.
     groups.lines().filter_map(of).filter(|limit| *limit < 1 << 60).min()
@@ -91,6 +98,9 @@ mod tests {
         assert_eq!(limit("5:cpu:/a\n4:memory,x:/docker/x\n", &mount), Some(512 << 20));
         // The path is that of the host.
         assert_eq!(limit("4:memory:/not/here\n", &mount), Some(512 << 20));
+        let figures = "rss 1\nhierarchical_memory_limit 134217728\nhierarchical_memsw_limit 2\n";
+        fs::write(mount.join("memory/memory.stat"), figures).unwrap();
+        assert_eq!(limit("4:memory:/ecs/task/container\n", &mount), Some(128 << 20));
         fs::remove_dir_all(&mount).unwrap();
     }
 

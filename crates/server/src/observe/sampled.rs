@@ -50,12 +50,17 @@ static MEMORY: Sampled<ProcessMemory> = Sampled(Mutex::new(None));
 
 /// A recent sample that fits this many used bytes.
 pub fn memory(node: &Node, used: usize) -> ProcessMemory {
-    let read = || ProcessMemory {
-        used,
-        resident: crate::system::resident::bytes().unwrap_or(0),
-        allocator: (node.memory.figures)(),
-        machine: machine::memory_of_machine().and_then(|bytes| bytes.try_into().ok()).unwrap_or(0),
-        usable: machine::memory().and_then(|bytes| bytes.try_into().ok()).unwrap_or(0),
+    let read = || {
+        let allocator = (node.memory.figures)();
+        let size = |bytes: Option<u64>| bytes.and_then(|it| it.try_into().ok()).unwrap_or(0);
+        ProcessMemory {
+            used,
+            // Without /proc, as on macOS, the allocator's figure is the nearest.
+            resident: crate::system::resident::bytes().unwrap_or(allocator.resident),
+            allocator,
+            machine: size(machine::memory_of_machine()),
+            usable: size(machine::memory()),
+        }
     };
     MEMORY.get(|sample| sample.used.abs_diff(used) < DRIFT_MAX, read)
 }
