@@ -13,12 +13,13 @@ groups:
           description: "The node is down or unreachable, or it refuses the login."
 
       - alert: LarderAllNodesDown
-        expr: max by (job) (up{job=~"larder.*"}) == 0
+        # On Kubernetes, a pod that waits for a machine or a volume is no target, so its series ends.
+        expr: max by (job) (up{job=~"larder.*"}) == 0 or absent(up{job=~"larder.*"})
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: "Prometheus cannot scrape any node of {{ $labels.job }}."
+          summary: "Prometheus cannot scrape any node of {{ or $labels.job `Larder` }}."
 
       - alert: LarderClusterDown
         expr: avg by (job) (redis_cluster_state{job=~"larder.*"}) <= 0.5

@@ -108,6 +108,7 @@ def check(kubelet: Kubelet) -> None:
     pods = [one["spec"]["template"] for one in owners] + [kinds["Pod"]]
     assert [pod["metadata"]["annotations"]["mesh"] for pod in pods] == ["on", "off", "off", "off"]
     assert [one["name"] for one in pods[0]["spec"]["containers"]] == ["larder", "side"]
+    assert [pod["metadata"]["labels"].get("larder/reachable") for pod in pods] == ["true", None, None, None]
     for pod in pods:
         assert pod["metadata"]["labels"]["tier"] == "cache" and pod["spec"]["priorityClassName"] == "high"
         assert pod["spec"]["securityContext"].keys().isdisjoint(USUAL["podSecurityContext"])

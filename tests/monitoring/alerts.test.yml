@@ -2,6 +2,18 @@
 rule_files:
   - ../../packaging/monitoring/alerts.yml
 tests:
+  - name: a cluster whose targets have all gone raises an alert
+    interval: 1m
+    input_series:
+      - { series: 'up{job="larder", instance="a"}', values: 1x4 stale }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: LarderAllNodesDown, exp_alerts: [] }
+      - eval_time: 7m
+        alertname: LarderAllNodesDown
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations: { summary: Prometheus cannot scrape any node of Larder. }
+
   - name: only a full node that does not evict raises an alert
     interval: 1m
     input_series:

@@ -58,7 +58,10 @@ labels: {{ toJson . }}
 {{- define "larder.podMetadata" -}}
 {{- $values := (index . 0).Values }}
 {{- $part := get (dict "node" $values.nodes "haproxy" $values.haproxy) (index . 1) | default $values.tools -}}
-labels: {{ merge (include "larder.labels" . | fromYaml) (default dict $part.labels) (default dict $values.podLabels) (default dict $values.commonLabels) | toJson }}
+{{- $labels := include "larder.labels" . | fromYaml }}
+{{- /* A new pod then gets clients without the watch, and turning the watch on or off restarts no pod. */}}
+{{- if has (index . 1) (list "node" "haproxy") }}{{ $_ := set $labels "larder/reachable" "true" }}{{ end -}}
+labels: {{ merge $labels (default dict $part.labels) (default dict $values.podLabels) (default dict $values.commonLabels) | toJson }}
 annotations: {{ merge (index . 2) (default dict $part.annotations) (default dict $values.podAnnotations) | toJson }}
 {{- end }}
 

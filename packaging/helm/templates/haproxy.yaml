@@ -61,7 +61,7 @@ listen readers
     retries 50
     server elsewhere abns@all-zones backup
     {{- include "larder.haproxyServers" . | nindent 4 }}
-    {{ $nodes }}:6380 fastinter 50 fall 3 on-marked-up shutdown-backup-sessions
+    {{ $nodes }}:6380 fastinter 50ms fall 3 on-marked-up shutdown-backup-sessions
 
 listen all-zones
     bind abns@all-zones

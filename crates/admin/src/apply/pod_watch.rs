@@ -25,6 +25,8 @@ const PROBE_PORT: u16 = 8080;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The lost machine may have held an API server, and the next request can reach another.
 const API_TIMEOUT: Duration = Duration::from_secs(2);
+/// Kubernetes may wait 30 s for an admission webhook, and drops a change whose client has left.
+const PATCH_TIMEOUT: Duration = Duration::from_secs(35);
 /// The chart's node timeout. A shorter pause causes no failover either.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
@@ -65,7 +67,7 @@ impl Answers {
                 && self.last.get(&pod.uid).is_some_and(|last| now - *last >= SILENCE_MAX)
         };
         let wanted = |pod: &Pod, answers| match pod.label {
-            // A new pod gets no clients before its own readiness probe passes.
+            // The pods of an earlier chart begin without the label. They get no clients before their own readiness probe passes.
             None => Some(true),
             Some(false) if answers => Some(true),
             Some(true) if !answers && is_lost(pod) => Some(false),
@@ -107,6 +109,14 @@ impl PodWatch {
     /// The first request that Kubernetes did not fulfil. The rest of the round has still run.
     pub fn round(&mut self, report: &mut dyn FnMut(&str)) -> Result<(), Failure> {
         let mut result = self.list().map(|pods| self.pods = pods);
+        // A patch takes the list's connection, and may wait long only if that has just worked.
+        let patience = if result.is_ok() { PATCH_TIMEOUT } else { API_TIMEOUT };
+        // The cluster's CA may have been replaced.
+        if result.is_err()
+            && let Ok((_, _, agent)) = find_api(API_TIMEOUT)
+        {
+            self.agent = agent;
+        }
         let began = Instant::now();
         let round: Vec<_> = std::thread::scope(|scope| {
             let probes: Vec<_> =
@@ -114,7 +124,7 @@ impl PodWatch {
             probes.into_iter().map(|(pod, probe)| (pod, probe.join().unwrap_or(true))).collect()
         });
         for (pod, label) in self.answers.decide(&round, began, Instant::now()) {
-            let outcome = self.set_label(pod, label);
+            let outcome = self.set_label(pod, label, patience);
             if outcome.is_ok() {
                 report(&match (pod.label, label) {
                     (None, _) => format!("The pod {} may get clients once it is ready.", pod.name),
@@ -147,11 +157,12 @@ impl PodWatch {
         Ok(items.map(pod).collect())
     }
 
-    fn set_label(&self, pod: &Pod, label: bool) -> Result<(), Failure> {
+    fn set_label(&self, pod: &Pod, label: bool, patience: Duration) -> Result<(), Failure> {
         // The UID makes Kubernetes refuse the change for a newer pod of the same name.
         let patch =
             json!({ "metadata": { "uid": pod.uid, "labels": { LABEL: label.to_string() } } });
         let request = self.agent.patch(format!("{}/{}", self.url, pod.name));
+        let request = request.config().timeout_per_read(Some(patience)).build();
         let request = request.header("Authorization", bearer()?);
         let request = request.header("Content-Type", "application/merge-patch+json");
         object_in(request.send(patch.to_string()), &format!("the pod {}", pod.name), "patch pods")
