@@ -364,7 +364,22 @@ slowlog-entry-max-argc: {"pattern":"-?[0-9]+","range":["2","2147483647"]}
 slowlog-entry-max-string-len: {"pattern":"-?[0-9]+","range":["1","9223372036854775807"]}
 stream-idmp-duration: {"pattern":"-?[0-9]+","range":["1","86400"]}
 stream-idmp-maxsize: {"pattern":"-?[0-9]+","range":["1","10000"]}
+tls-groups: {}
 vset-force-single-threaded-execution: {"pattern":"yes|no"}
+forkless-infrastructure-enabled: {"pattern":"yes|no"}
+forkless-policy: {}
+bgsave-default-method: {"pattern":"fork|forkless"}
+hotkeys-top-k: {"pattern":"-?[0-9]+","range":["0","1000"]}
+hotkeys-sampling-percentage: {"pattern":"-?[0-9]+","range":["1","100"]}
+hotkeys-window-seconds: {"pattern":"-?[0-9]+","range":["1","300"]}
+repl-throttling-enabled: {"pattern":"yes|no"}
+priority-preemptive-poll-interval-us: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
+priority-subnets: {}
+cluster-replica-priority: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
+maxmemory-scripts: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?|[0-9]{1,2}%|100%"}
+tls-alt-cert-file: {}
+tls-alt-key-file: {}
+tls-alt-key-file-pass: {"fileOnly":true}
 active-replica: {"pattern":"yes|no"}
 multi-master: {"pattern":"yes|no"}
 multi-master-no-forward: {"pattern":"yes|no"}

@@ -8,7 +8,10 @@ use larder_server::control::table::table;
 /// Explains a topic such as `config get`, `@string` or `maxmemory`, in any case; `None` if there is no such topic. A word such as
 /// `save` names a command and an option, and gets both texts.
 pub fn explain(topic: &str) -> Option<String> {
-    let topic = topic.to_ascii_lowercase();
+    let topic = match topic.to_ascii_lowercase().as_str() {
+        "eviction" => "maxmemory-policy".to_owned(),
+        other => other.to_owned(),
+    };
     let (wanted, below) = (topic.replace(' ', "|"), format!("{topic}|"));
     let commands = table().filter(|(name, row)| {
         *name == wanted || name.starts_with(&below) || row.all_categories().contains(&&*topic)

@@ -56,6 +56,12 @@ pub(crate) fn value(name: &str, words: &[String]) -> Option<&'static str> {
         ("cluster-slot-stats-enabled", kinds) if kinds.contains("mem") => {
             Some("Larder does not count memory by slot; 'yes' counts CPU time and network bytes")
         }
+        ("rdbcompression", "lz4" | "zstd") => {
+            Some("Larder compresses only the strings of a snapshot, so write 'yes'")
+        }
+        ("cluster-replica-no-failover", "if-empty") => {
+            Some("Larder has no such value, so write 'no' to keep automatic failovers")
+        }
         ("notify-keyspace-events", _) if value.contains(['o', 'c', 'S', 'T', 'I', 'V']) => Some(
             "Larder sends no events for overwritten keys, changed types or subkeys (o, c, S, T, I, V)",
         ),

@@ -96,10 +96,14 @@ fn options_of_other_servers_load_or_say_what_is_missing() {
     );
     assert_eq!((config.workers, config.repl_diskless_load), (3, DisklessLoad::FlushBeforeLoad));
     assert!(config.cluster_slot_stats_enabled && config.notices().is_empty());
+    load("forkless-infrastructure-enabled yes\nforkless-policy prefer-forkless\nhotkeys-top-k 0");
     assert!(load("repl-compression no\nrdbcompression no\nrdbcompression lzf").rdbcompression);
     assert_eq!(load("array-slice-size 8192").notices().len(), 1);
     for (line, reason) in [
         ("repl-compression lz4", "only no is accepted"),
+        ("hotkeys-top-k 16", "KEYSTATS"),
+        ("tls-groups X25519", "cannot be chosen"),
+        ("cluster-replica-no-failover if-empty", "write 'no'"),
         ("active-replica yes", "larder geo create"),
         ("multi-master yes", "larder geo create"),
         ("storage-provider test /data", "flash PATH"),

@@ -144,6 +144,7 @@ fn help_explains_commands_categories_and_options() {
         assert_eq!(printed_for(&format!("cli help {topic}")), text);
     }
     assert_eq!(printed_for("help --maxmemory"), printed_for("help maxmemory"));
+    assert!(printed_for("help eviction").contains("the least recently used (lru)"));
 }
 
 #[test]

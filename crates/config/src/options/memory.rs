@@ -20,7 +20,7 @@ pub(super) static ROWS: &[Row] = &[
         "maxmemory-policy",
         Kind::Choice(EvictionPolicy::NAMES),
         "noeviction",
-        "Which keys are evicted at maxmemory.",
+        "Which keys are evicted at maxmemory. The allkeys policies choose among all keys, the volatile ones among the keys with a TTL, and noeviction refuses writes instead. The first to go are the keys with the fewest hits for their size (adaptive), the least recently used (lru), the least often used (lfu), those that expire next (ttl), or any (random).",
     )
     .synonyms(&[("allkeys-s3fifo", "allkeys-adaptive"), ("volatile-s3fifo", "volatile-adaptive")]),
     Row::new(

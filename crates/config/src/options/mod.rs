@@ -16,6 +16,7 @@ mod regions;
 mod replication;
 mod scope;
 mod users;
+mod valkey9;
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -251,6 +252,7 @@ pub static THEMES: &[(&str, &[Row])] = &[
     ("Regions", regions::ROWS),
     ("Bloom filters", bloom::ROWS),
     ("Options of Redis 8", redis8::ROWS),
+    ("Options of Valkey 9.2", valkey9::ROWS),
     ("Options of KeyDB", keydb::ROWS),
 ];
 

@@ -132,6 +132,9 @@ pub(super) static ROWS: &[Row] = &[
         "100",
         "Idempotent IDs that a stream remembers for each producer.",
     ),
+    Row::new("tls-groups", Kind::Text, "", "Groups for the key exchange of TLS; empty = all.")
+        .hidden()
+        .later("the groups for the key exchange cannot be chosen"),
     Row::new(
         "vset-force-single-threaded-execution",
         Kind::Bool,
