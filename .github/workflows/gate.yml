@@ -27,7 +27,7 @@ jobs:
           node-version: 22
           package-manager-cache: false
       # The gate fetches Redis, Valkey and mdBook with it.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
           generate-run-shell: false
@@ -36,9 +36,27 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: gate-logs
           path: |
             target/steps
             target/tests.log
+
+  # The tests need Linux, so on macOS only the README's commands run.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install
+      - run: cargo run --locked --release -- up --detach
+      - run: target/release/larder cli set greeting hello
+      - run: test "$(target/release/larder cli get greeting)" = hello
+      - run: target/release/larder cluster status
+      - run: curl --fail --silent --show-error --output /dev/null http://127.0.0.1:8000/
+      - run: target/release/larder down
+      - if: failure()
+        run: cat larder-cluster/up.log

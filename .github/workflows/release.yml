@@ -1,4 +1,4 @@
-# A tag such as v1.2.3 makes a release. CONTRIBUTING.md has the same commands for your own machine.
+# A tag such as v1.2.3 makes a release. contributing/releases.md has the same commands for your own machine.
 name: Release
 
 on:
@@ -26,19 +26,19 @@ jobs:
         with:
           persist-credentials: false
       # For mdBook.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
           generate-run-shell: false
       - run: rustup toolchain install
       - run: packaging/install-build-tools.sh amd64 arm64
       - run: cargo xtask release --tag "$GITHUB_REF_NAME" --source "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" --image "$IMAGE"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: target/publish
           if-no-files-found: error
-      - uses: actions/upload-pages-artifact@v4
+      - uses: actions/upload-pages-artifact@v5
         with:
           path: target/site
 
@@ -56,7 +56,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: release
           path: target/publish
@@ -90,4 +90,4 @@ jobs:
       url: ${{ steps.deployed.outputs.page_url }}
     steps:
       - id: deployed
-        uses: actions/deploy-pages@v4
+        uses: actions/deploy-pages@v5

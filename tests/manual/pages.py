@@ -46,9 +46,9 @@ def wrong_marks(block: Block) -> Iterator[str]:
     marks = block.marks
     for name, value in marks.items():
         if name not in MARKS or bool(value) == (name in FLAGS):
-            yield f"the mark '{name}' is unknown or has a wrong value; see CONTRIBUTING.md"
+            yield f"the mark '{name}' is unknown or has a wrong value; see contributing/manual.md"
     if block.is_played() and block.language not in LANGUAGES and not {"then", "file"} & marks.keys():
-        yield "nothing runs this block; CONTRIBUTING.md lists the languages and marks"
+        yield "nothing runs this block; contributing/manual.md lists the languages and marks"
     if "quotes" in marks and (ROOT / marks["quotes"]).read_text() != block.text:
         yield f"the block differs from {marks['quotes']}"
     steps = re.findall(r'step\(\s*"([^"]+)"', "".join(path.read_text() for path in ROOT.glob("xtask/src/gate/*.rs")))
@@ -62,7 +62,7 @@ def anchors(path: Path) -> set[str]:
 
 
 def broken_links() -> Iterator[str]:
-    patterns = ["*.md", "docs/**/*.md", "architecture/**/*.md", "tests/*.md"]
+    patterns = ["*.md", "docs/**/*.md", "architecture/**/*.md", "contributing/*.md", "tests/*.md"]
     patterns += [f"{folder}/*/README.md" for folder in ("examples", "clients", "tests", "xtask")]
     for path in (path for pattern in patterns for path in ROOT.glob(pattern)):
         for file, anchor in re.findall(r"\]\(([\w./-]*)(?:#([\w-]+))?\)", FENCE.sub("", path.read_text())):

@@ -83,7 +83,9 @@ pub fn path() -> OsString {
     let tools = ["nodejs", "cargo-deny", "mdbook", "helm", "actionlint"]
         .map(|name| tool_folder(name).join("bin"));
     let inherited = std::env::var_os("PATH").unwrap_or_default();
-    let all = tools.into_iter().chain(std::env::split_paths(&inherited));
+    // Debian has HAProxy there, and only root has that folder in its PATH.
+    let all =
+        tools.into_iter().chain(std::env::split_paths(&inherited)).chain(["/usr/sbin".into()]);
     std::env::join_paths(all).unwrap_or(inherited)
 }
 

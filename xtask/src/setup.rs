@@ -130,9 +130,14 @@ pub fn provide(needs: &BTreeSet<Need>) -> Unmet {
 }
 
 impl Need {
-    /// Whether a tier can pass without it. Many machines cannot have these two.
+    /// Whether a tier can pass without it. Many machines cannot have Miri or the advisories.
     pub fn is_optional(self) -> bool {
-        matches!(self, Need::Miri | Need::Advisories)
+        match self {
+            Need::Miri | Need::Advisories => true,
+            // Ubuntu restricts user namespaces. The workflow runs the gate as root, and so skips nothing.
+            Need::MountNamespace | Need::OwnNetwork => works(&["sh", "-c", "test $(id -u) != 0"]),
+            _ => false,
+        }
     }
 
     /// Fetches it, unless it is here already.
