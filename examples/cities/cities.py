@@ -307,7 +307,9 @@ def main():
     ids = build_database(options.database)
     acked, acked_at = mp.Array("i", len(ids), lock=False), mp.Array("d", len(ids), lock=False)
     larder = redis.Redis(port=options.port)
-    before = larder.dbsize()
+    # The database is new, so the pages of an earlier run would be wrong. Other keys stay.
+    with Cache(larder, "city") as cache:
+        cache.invalidate_matching("*")
     print(f"{len(ids):,} cities, {options.readers} reader processes, Zipf {options.exponent}, "
           f"{options.updates:g} updates/s, {options.seconds:g} s each")
     print(f"{'':<18}{'reads':>10}{'reads/s':>12}{'p50 ms':>11}{'p99 ms':>11}")
@@ -335,8 +337,6 @@ def main():
     volatile = all(larder.ttl(key) > 0 for key in itertools.islice(larder.scan_iter("city:*"), 100))
     print(f"{pages:,} pages in Larder, all with a TTL")
     wrong = []
-    if before:
-        wrong.append(f"{before} keys were there before")
     if stale["larder"] or stale["database"]:
         wrong.append("a stale read after an acknowledged update")
     if late_ms > LATE_MS_MAX:
