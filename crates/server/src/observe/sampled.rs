@@ -68,8 +68,10 @@ pub fn memory(node: &Node, used: usize) -> ProcessMemory {
     };
     let read = || {
         let [machine, usable] = LIMITS.get_within(LIMITS_AGE_MAX, |_| true, limits);
-        let resident = crate::system::resident::bytes().unwrap_or(0);
-        ProcessMemory { used, resident, allocator: (node.memory.figures)(), machine, usable }
+        let allocator = (node.memory.figures)();
+        // Without /proc, as on macOS, the allocator's figure is the nearest.
+        let resident = crate::system::resident::bytes().unwrap_or(allocator.resident);
+        ProcessMemory { used, resident, allocator, machine, usable }
     };
     MEMORY.get(|sample| sample.used.abs_diff(used) < DRIFT_MAX, read)
 }
