@@ -10,7 +10,6 @@ use super::*;
 use crate::client::connection::Client;
 use crate::durability::aof_state::LAG_BYTES_MAX;
 use crate::durability::apply::tests::{server, server_with};
-use crate::node::client_slots::ClientSlot;
 use crate::server::Server;
 use crate::system::clock::now;
 use larder_persist::aof::set::TEMPORARY;
@@ -37,9 +36,7 @@ fn nobody_waits_for_a_place_in_a_journal_that_is_no_more() {
     let mut client = Client::unconnected(crate::system::clock::now());
     (client.session.delivery.depends.seen, client.session.delivery.depends.wrote) =
         (Offset(1 << 40), Offset(1 << 40));
-    let mut client_slot = ClientSlot::default();
-    client_slot.client = Some(Box::new(client));
-    server.node.applier_state.lock().clients.push(client_slot);
+    server.node.applier_state.lock().add_client(Box::new(client));
     let mut writer = writer(&server);
     writer.begin();
     writer.complete();

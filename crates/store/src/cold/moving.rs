@@ -49,8 +49,10 @@ pub struct Sweep {
     /// The values of the present round that the admission allows.
     candidates: usize,
     /// The large strings that have been chosen, with their keys. Each gets a batch of its own.
-    large: Vec<(Box<[u8]>, Weak<Vec<u8>>)>,
+    large: Vec<Chosen>,
 }
+
+type Chosen = (Box<[u8]>, Weak<Vec<u8>>);
 
 #[derive(Default)]
 struct Scores {
