@@ -105,7 +105,9 @@ class Region:
         operate("cluster", "create", *self.addresses[:3], "--no-loss", "--replicas", 2, "--allow-risk")
         self.sessions, self.cached, self.jobs = (redis.Redis("127.0.0.1", ports[0], db, socket_timeout=PATIENCE) for db in range(3))
         self.caches = {it: stack.enter_context(Cache(self.cached, it)) for it in PATTERNS}
-        self.queue = WriteBehind(self.caches["behind"], lambda changes: [database.write("behind", it.key, it.value) for it in changes], ttl=TTL)
+        self.queue = WriteBehind(
+            self.caches["behind"], lambda changes: [database.write("behind", it.key, it.value) for it in changes], ttl=TTL, several_regions=True,
+        )
         threading.Thread(target=self.queue.run, daemon=True).start()
         stack.callback(self.queue.stop)
         broker, (place, address) = f"redis://127.0.0.1:{ports[0]}/2", setting()

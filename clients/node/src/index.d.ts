@@ -159,6 +159,8 @@ export interface QueueOptions extends Pick<Policy, "ttl" | "stale"> {
   interval?: number;
   /** With this many pending keys and dead letters, writes of further keys are rejected: 100,000. */
   maxPending?: number;
+  /** Says that `save` updates only rows with a lower `version`, or that each key is written in one region only. Regions refuse the writes otherwise. */
+  severalRegions?: boolean;
 }
 
 /** A queue of writes on the server, which a worker gives to `save` in batches. From its creation on, the cache's loads return the pending writes. */

@@ -20,7 +20,7 @@ class MemoryQueue {
   run(script, words, now) {
     switch (script) {
       case SCRIPTS.append: {
-        const [limit, key, ...rest] = words;
+        const [limit, , key, ...rest] = words;
         if (!this.#pending.delete(key) && this.#pending.size + this.#dead.length >= Number(limit)) return 0;
         this.#version = Math.max(Math.floor(now * 1000), this.#version + 1);
         this.#pending.set(key, [`${this.#version}-0`, ["key", key, "kind", ...rest]]);

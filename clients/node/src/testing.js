@@ -72,7 +72,7 @@ class MemoryClient {
       case "EVAL": {
         const queue = this.#queues.get(words[1]) ?? new MemoryQueue();
         this.#queues.set(words[1], queue);
-        return queue.run(key, words.slice(4), this.#now);
+        return queue.run(key, words.slice(5), this.#now);
       }
       case "CACHE.SET":
         return this.#set(key, words);

@@ -16,10 +16,11 @@ class WriteBehind {
   #plan;
   #lifetime;
   #maxPending;
+  #isSole;
   #stopper = new AbortController();
 
   /** @param {Cache} cache @param {(changes: any[]) => unknown} save @param {QueueOptions} options */
-  constructor(cache, save, { ttl, stale, refused = () => false, batchSize = 500, interval = 0.1, maxPending = 100_000, ...others }) {
+  constructor(cache, save, { ttl, stale, refused = () => false, batchSize = 500, interval = 0.1, maxPending = 100_000, severalRegions = false, ...others }) {
     const [inside, [unknown]] = [insides.get(cache), Object.keys(others)];
     if (!inside || typeof save !== "function" || typeof refused !== "function") throw new TypeError("WriteBehind needs a Cache, and functions for save and refused");
     if (unknown) throw new TypeError(`unknown option '${unknown}'`);
@@ -30,6 +31,7 @@ class WriteBehind {
     this.#queue = new WriteQueue(inside.parts.store, inside.prefix);
     this.#plan = { save, refused, batchSize, interval };
     this.#maxPending = Math.min(maxPending, Number.MAX_SAFE_INTEGER);
+    this.#isSole = !severalRegions;
     inside.parts.pending = (names) => this.#queue.find(names);
   }
 
@@ -39,7 +41,7 @@ class WriteBehind {
     const data = store.encode(value);
     let isQueued = false;
     const append = async () => {
-      await this.#queue.append(key, data, this.#maxPending);
+      await this.#queue.append(key, data, this.#maxPending, this.#isSole);
       isQueued = true;
       return store.decode(data);
     };

@@ -9,16 +9,18 @@ const { millis } = require("./waiting.js");
  * @typedef {{id: string, text: string, fields: Map<string, Buffer>}} Row An entry of one of the streams. `text` is its key.
  */
 
-// KEYS are the stream, the index and the dead letters. The worker's scripts run in a full cache too, because they make room.
+// KEYS are the stream, the index, the dead letters and the mark of a sole queue, which a region refuses. The worker's scripts run in a full cache too, because they make room.
 const SCRIPTS = {
-  append: `-- append: limit key kind ['value' bytes]
-local old = redis.call('HGET', KEYS[2], ':' .. ARGV[2])
+  append: `-- append: limit sole key kind ['value' bytes]
+local old = redis.call('HGET', KEYS[2], ':' .. ARGV[3])
 if not old and redis.call('XLEN', KEYS[1]) + redis.call('XLEN', KEYS[3]) >= tonumber(ARGV[1]) then return 0 end
+if ARGV[2] == '1' then redis.call('SET', KEYS[4], '', 'NX') end
 local time, last = redis.call('TIME'), redis.call('HGET', KEYS[2], 'version') or 0
 local version = string.format('%.0f', math.max(time[1] * 1e6 + time[2], last + 1))
-redis.call('XADD', KEYS[1], version .. '-0', 'key', ARGV[2], 'kind', unpack(ARGV, 3))
-redis.call('HSET', KEYS[2], 'version', version, ':' .. ARGV[2], version .. '-0')
+redis.call('XADD', KEYS[1], version .. '-0', 'key', ARGV[3], 'kind', unpack(ARGV, 4))
+redis.call('HSET', KEYS[2], 'version', version, ':' .. ARGV[3], version .. '-0')
 if old then redis.call('XDEL', KEYS[1], old) end
+if ARGV[2] == '0' then redis.call('DEL', KEYS[4]) end
 return 1`,
   find: `#!lua flags=no-writes
 -- find: key...
@@ -71,20 +73,21 @@ class WriteQueue {
     const name = prefix.slice(0, -1);
     this.store = store;
     this.prefix = prefix;
-    this.keys = ["stream", "index", "dead"].map((part) => `${name}${QUEUE_MARK}${name}}:${part}`);
+    this.keys = ["stream", "index", "dead", "sole"].map((part) => `${name}${QUEUE_MARK}${name}}:${part}`);
   }
 
   /** @param {keyof typeof SCRIPTS} script @param {Word[]} words */
   async #run(script, ...words) {
-    const command = ["EVAL", SCRIPTS[script], "3", ...this.keys, ...words];
+    const command = ["EVAL", SCRIPTS[script], `${this.keys.length}`, ...this.keys, ...words];
     return this.store[script === "append" ? "requestPatiently" : "request"](command, this.keys[0]).catch((cause) => {
       throw new CacheError(`a request to the write-behind queue failed, and may still take effect: ${cause}`, { cause });
     });
   }
 
-  /** @param {import("./index.js").Key} key @param {Buffer | null} data @param {number} limit */
-  async append(key, data, limit) {
-    if (Number(await this.#run("append", `${limit}`, `${key}`, Number.isSafeInteger(key) ? "int" : "str", ...(data ? ["value", data] : [])))) return;
+  /** @param {import("./index.js").Key} key @param {Buffer | null} data @param {number} limit @param {boolean} isSole */
+  async append(key, data, limit, isSole) {
+    const kind = Number.isSafeInteger(key) ? "int" : "str";
+    if (Number(await this.#run("append", `${limit}`, isSole ? "1" : "0", `${key}`, kind, ...(data ? ["value", data] : [])))) return;
     throw new CacheError(`the write-behind queue has 'maxPending' (${limit}) keys and dead letters: check its worker and the database`);
   }
 

@@ -23,7 +23,7 @@ class MemoryQueue:
     def run(self, script: str, words: list[bytes], now: float) -> Any:
         match NAMES.get(script):
             case "append":
-                limit, key, *rest = words
+                limit, _, key, *rest = words
                 if not self.pending.pop(key, None) and len(self.pending) + len(self.dead) >= int(limit):
                     return 0
                 self.version = max(int(now * 1000), self.version + 1)

@@ -27,12 +27,14 @@ class QueueOptions(TypedDict, total=False):
     batch_size: int
     interval: Seconds
     max_pending: int
+    several_regions: bool
 
 
 class Base:
     def __init__(
         self, engine: Engine, save: Callable[[list[Change]], Any], ttl: Ttl,
         stale: Seconds = 0, refused: Errors = (), batch_size: int = 500, interval: Seconds = 0.1, max_pending: int = 100_000,
+        several_regions: bool = False,
     ) -> None:
         self._plan = Plan(save, refused, batch_size, seconds(interval, "interval"))
         if not (batch_size >= 1 and max_pending >= 1 and self._plan.interval > 0):
@@ -40,6 +42,7 @@ class Base:
         if not all(isinstance(it, type) for it in (refused if isinstance(refused, tuple) else [refused])):
             raise TypeError("refused must be a class of exceptions, or a tuple of them")
         self._engine, self._lifetime, self._max_pending = engine, Lifetime(ttl, stale), max_pending
+        self._is_sole = not several_regions
         self._queue, self._stopped = WriteQueue(engine.store, engine.prefix), engine.runtime.event()
         engine.pending = self._queue.find
 
@@ -52,7 +55,7 @@ class Base:
         name, scoped, data = engine.name(key), engine.scoped(checked_tags(tags)), engine.store.encode(value)
         token = await engine.reserve(name)
         try:
-            await self._queue.append(key, data, self._max_pending)
+            await self._queue.append(key, data, self._max_pending, self._is_sole)
         except BaseException as error:
             await engine.withdraw(name, error)
             raise

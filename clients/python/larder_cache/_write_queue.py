@@ -9,15 +9,17 @@ from ._core import Key
 from ._options import CacheError
 from ._store import QUEUE_MARK, Store, millis
 
-# KEYS are the stream, the index and the dead letters. The worker's scripts run in a full cache too, because they make room.
-APPEND = """-- append: limit key kind ['value' bytes]
-local old = redis.call('HGET', KEYS[2], ':' .. ARGV[2])
+# KEYS are the stream, the index, the dead letters and the mark of a sole queue, which a region refuses. The worker's scripts run in a full cache too, because they make room.
+APPEND = """-- append: limit sole key kind ['value' bytes]
+local old = redis.call('HGET', KEYS[2], ':' .. ARGV[3])
 if not old and redis.call('XLEN', KEYS[1]) + redis.call('XLEN', KEYS[3]) >= tonumber(ARGV[1]) then return 0 end
+if ARGV[2] == '1' then redis.call('SET', KEYS[4], '', 'NX') end
 local time, last = redis.call('TIME'), redis.call('HGET', KEYS[2], 'version') or 0
 local version = string.format('%.0f', math.max(time[1] * 1e6 + time[2], last + 1))
-redis.call('XADD', KEYS[1], version .. '-0', 'key', ARGV[2], 'kind', unpack(ARGV, 3))
-redis.call('HSET', KEYS[2], 'version', version, ':' .. ARGV[2], version .. '-0')
+redis.call('XADD', KEYS[1], version .. '-0', 'key', ARGV[3], 'kind', unpack(ARGV, 4))
+redis.call('HSET', KEYS[2], 'version', version, ':' .. ARGV[3], version .. '-0')
 if old then redis.call('XDEL', KEYS[1], old) end
+if ARGV[2] == '0' then redis.call('DEL', KEYS[4]) end
 return 1"""
 FIND = """#!lua flags=no-writes
 -- find: key...
@@ -93,7 +95,7 @@ class WriteQueue:
 
     def __init__(self, store: Store, prefix: str) -> None:
         self.store, self.prefix, name = store, prefix, prefix[:-1]
-        self.keys = [f"{name}{QUEUE_MARK}{name}}}:{part}" for part in ("stream", "index", "dead")]
+        self.keys = [f"{name}{QUEUE_MARK}{name}}}:{part}" for part in ("stream", "index", "dead", "sole")]
 
     async def run(self, script: str, *arguments: str | bytes | int, patience: float | None = None) -> Any:
         [reply] = await self.store.send([("EVAL", script, len(self.keys), *self.keys, *arguments)], patience)
@@ -101,10 +103,10 @@ class WriteQueue:
             raise CacheError(f"a request to the write-behind queue failed, and may still take effect: {type(reply).__name__}: {reply}") from reply
         return reply
 
-    async def append(self, key: Key, data: bytes | None, limit: int) -> None:
+    async def append(self, key: Key, data: bytes | None, limit: int, is_sole: bool) -> None:
         kind = "int" if type(key) is int else "uuid" if isinstance(key, UUID) else "str"
         value: tuple[str | bytes, ...] = () if data is None else ("value", data)
-        if not await self.run(APPEND, limit, f"{key}", kind, *value, patience=self.store.settings.deletion_timeout):
+        if not await self.run(APPEND, limit, int(is_sole), f"{key}", kind, *value, patience=self.store.settings.deletion_timeout):
             raise CacheError(f"the write-behind queue has 'max_pending' ({limit}) keys and dead letters: check its worker and the database")
 
     async def find(self, names: Sequence[str]) -> dict[str, bytes | None] | None:

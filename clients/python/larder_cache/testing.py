@@ -86,7 +86,7 @@ class Memory:
         }
 
     def _eval(self, script: bytes, words: list[bytes]) -> Any:
-        return self._queues.setdefault(words[1], MemoryQueue()).run(script.decode(), words[4:], self._now)
+        return self._queues.setdefault(words[1], MemoryQueue()).run(script.decode(), words[5:], self._now)
 
     def _find(self, key: bytes) -> Record | None:
         record = self._records.get(key)

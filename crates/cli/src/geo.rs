@@ -104,6 +104,8 @@ enum Action {
         #[arg(required = true)]
         names: Vec<String>,
         #[command(flatten)]
+        caches: Caches,
+        #[command(flatten)]
         conduct: Conduct,
     },
 }
@@ -155,10 +157,25 @@ struct JoiningKeys {
     /// Delete the shared keys of a joining region, in that region only
     #[arg(long, conflicts_with = "merge_shared")]
     drop_shared: bool,
-    /// Drop the invalidate keys of all regions, because the deletions in the joining region have not reached them
+    #[command(flatten)]
+    caches: Caches,
+}
+
+impl JoiningKeys {
+    fn choices(&self) -> Joining {
+        let merged = self.merge_shared.then_some(SharedKeys::Merge);
+        let shared = merged.or(self.drop_shared.then_some(SharedKeys::Drop));
+        Joining { shared, elsewhere: self.caches.choice(), databases: self.databases.choice() }
+    }
+}
+
+// No doc comment: clap would show it as the description of the command that includes the group.
+#[derive(Args)]
+struct Caches {
+    /// Drop the group's invalidate keys, which the deletions in a joining or leaving region have not reached
     #[arg(long)]
     drop_everywhere: bool,
-    /// Keep the invalidate keys of the other regions, because the applications of the joining region have changed nothing
+    /// Keep the invalidate keys of the other regions, because the applications of that region have changed nothing
     #[arg(long, conflicts_with = "drop_everywhere")]
     keep_elsewhere: bool,
     /// Let the plan drop invalidate keys that have no TTL
@@ -166,13 +183,10 @@ struct JoiningKeys {
     accept_loss: bool,
 }
 
-impl JoiningKeys {
-    fn choices(&self) -> Joining {
-        let merged = self.merge_shared.then_some(SharedKeys::Merge);
-        let shared = merged.or(self.drop_shared.then_some(SharedKeys::Drop));
+impl Caches {
+    fn choice(&self) -> Option<CachesElsewhere> {
         let dropped = self.drop_everywhere.then_some(CachesElsewhere::Drop);
-        let elsewhere = dropped.or(self.keep_elsewhere.then_some(CachesElsewhere::Keep));
-        Joining { shared, elsewhere, databases: self.databases.choice() }
+        dropped.or(self.keep_elsewhere.then_some(CachesElsewhere::Keep))
     }
 }
 
@@ -210,8 +224,8 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         Action::ChangePrefixes { address, prefixes, remove, databases, accept_loss, conduct } => {
             change_prefixes(login, address, (prefixes, remove), databases, *accept_loss, conduct)
         }
-        Action::RemoveRegion { address, names, conduct } => {
-            remove_regions(login, address, names, conduct)
+        Action::RemoveRegion { address, names, caches, conduct } => {
+            remove_regions(login, address, names, caches, conduct)
         }
     })
 }
@@ -234,7 +248,7 @@ fn create(
     let steps =
         profiles.as_ref().map(|it| it.preparations(conduct.operator().0, false)).transpose()?;
     change(pool(login, profiles.as_ref())?, conduct, steps, |it| {
-        it.accepts_loss = keys.accept_loss;
+        it.accepts_loss = keys.caches.accept_loss;
         it.create(&regions, prefixes.list(), keys.choices())
     })
 }
@@ -253,7 +267,7 @@ fn add_region(
         profiles.as_ref().map(|it| it.preparations(conduct.operator().0, false)).transpose()?;
     let region = named.as_ref().unwrap_or(given);
     change(pool(login, profiles.as_ref())?, conduct, steps, |it| {
-        it.accepts_loss = keys.accept_loss;
+        it.accepts_loss = keys.caches.accept_loss;
         it.add_region(seed, region, keys.choices())
     })
 }
@@ -264,11 +278,11 @@ fn refresh(
     keys: &JoiningKeys,
     conduct: &Conduct,
 ) -> Result<(), String> {
-    let profiles = Profiles::open(login)?
+    let profiles = Profiles::of_group(login)?
         .ok_or("This command is for linked profiles. Name them with --profile, and give no other login option.")?;
     let steps = profiles.preparations(conduct.operator().0, renews)?;
     change(pool(login, Some(&profiles))?, conduct, Some(steps), |it| {
-        it.accepts_loss = keys.accept_loss;
+        it.accepts_loss = keys.caches.accept_loss;
         it.refresh(&profiles.named(), keys.choices())
     })
 }
@@ -296,13 +310,17 @@ fn remove_regions(
     login: &Login,
     seed: &Address,
     names: &[String],
+    caches: &Caches,
     conduct: &Conduct,
 ) -> Result<(), String> {
-    let profiles = Profiles::open(login)?;
-    change(pool(login, profiles.as_ref())?, conduct, None, |it| it.remove_regions(seed, names))?;
+    let profiles = Profiles::of_group(login)?;
+    change(pool(login, profiles.as_ref())?, conduct, None, |it| {
+        it.accepts_loss = caches.accept_loss;
+        it.remove_regions(seed, names, caches.choice())
+    })?;
     let Some(profiles) = profiles.filter(|_| !conduct.operator().0.dry_run) else { return Ok(()) };
     profiles.forget(names)?;
-    if profiles.named().iter().filter(|it| !names.contains(&it.name)).count() > 1 {
+    if profiles.named().iter().any(|it| !names.contains(&it.name)) {
         say(
             "To end the trust in that CA and password, run `larder geo refresh --new-password` with the profiles that stay.",
         );

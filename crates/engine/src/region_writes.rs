@@ -83,6 +83,13 @@ pub fn run(
     for key in request.keys.iter().filter(|key| key.access.has(Access::WRITE)) {
         let mode = settings.mode_at(context.keys.db().0, key.name);
         has_others |= mode != Some(Mode::Shared);
+        // The libraries set the key in a script. A deletion and a restore must stay possible.
+        if unit.is_some()
+            && invalidates != Invalidates::Always
+            && settings.is_sole_queue(context.keys.db().0, key.name)
+        {
+            return Err(rules::sole_queue());
+        }
         match (mode, invalidates) {
             (Some(Mode::Shared), _) => shared.push(key.name),
             (None | Some(Mode::Local), _) | (_, Invalidates::Never) => {}

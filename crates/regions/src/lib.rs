@@ -23,7 +23,9 @@ pub use marks::{Evicted, Mark, Marks};
 pub use marks_update::MarksUpdate;
 pub use names::{has_name, key_of, name_of};
 pub use rules::{RULES_QUESTION, RULES_VERSION, announcement};
-pub use settings::{InvalidSettings, Member, Mode, Origin, Prefix, REGIONS_MAX, Settings};
+pub use settings::{
+    InvalidSettings, Member, Mode, Origin, Prefix, REGIONS_MAX, SOLE_QUEUE_CURE, Settings,
+};
 pub use slot_map::{SlotMap, Slots};
 pub use stamp::{Clock, RegionId, Stamp};
 pub use state::{

@@ -9,6 +9,8 @@ mod message;
 mod receiver;
 mod sender;
 
+use std::time::Duration;
+
 use larder_base::time::Millis;
 
 pub use self::frames::{Frames, put_frame};
@@ -27,6 +29,8 @@ use crate::state::{Received, State, fingerprint};
 
 /// The version of the link protocol, the argument of `REGION LINK`.
 pub const PROTOCOL: &str = "1";
+/// The time between two marks on a link.
+pub const BEAT: Duration = Duration::from_millis(500);
 /// How far ahead the stamps in the data may be. The clocks agreed when the link began, so such stamps stem from a time when one
 /// was wrong. The bound limits how long their tombstones stay.
 pub const AHEAD_MS_MAX: i64 = 24 * 3_600_000;

@@ -26,6 +26,11 @@ const DATABASES: &str = "databases";
 const LOCAL_DATABASES: &str = "local-databases";
 /// Follows the cache's name in the keys of a write-behind queue of the libraries. They hold the only copy of their writes.
 const WRITE_QUEUE: &[u8] = b"\0writes{";
+/// Ends the name of the key with which a queue says that no other queue may save the rows of its cache.
+const SOLE_QUEUE: &[u8] = b"}:sole";
+/// What an application with such a queue must do in a group.
+pub const SOLE_QUEUE_CURE: &str = "Let its save function update only rows with a lower version, or write each key in one region only. \
+    Then set the queue's option several_regions (severalRegions in Node)";
 
 /// The start of some keys, and their mode.
 pub type Prefix = (Vec<u8>, Mode);
@@ -230,6 +235,15 @@ impl Settings {
     pub fn is_cached(&self, db: u8, key: &[u8]) -> bool {
         let mode = self.mode_at(db, key).or_else(|| self.former_mode((db, key)));
         mode == Some(Mode::Invalidate) && can_travel(Mode::Invalidate, db, key)
+    }
+
+    /// Whether a key marks a write-behind queue as the only one of a cache that other regions have too.
+    #[inline]
+    pub fn is_sole_queue(&self, db: u8, key: &[u8]) -> bool {
+        key.ends_with(SOLE_QUEUE)
+            && is_queue(key)
+            && mode_within(&self.prefixes, self.databases, (db, key)) == Some(Mode::Invalidate)
+            && self.peers().next().is_some()
     }
 
     /// The mode of a key's prefix, if only its database keeps the key from travelling, and the operator has not chosen that.
@@ -450,9 +464,12 @@ fn holds_in(mode: Mode, databases: DatabaseSet, db: u8) -> bool {
 /// False for the few keys that stay in their region although their prefix has this mode.
 #[inline]
 fn can_travel(mode: Mode, db: u8, key: &[u8]) -> bool {
-    let is_queue =
-        || key.contains(&0) && key.windows(WRITE_QUEUE.len()).any(|it| it == WRITE_QUEUE);
-    has_name(db, key) && (mode == Mode::Shared || !is_queue())
+    has_name(db, key) && (mode == Mode::Shared || !is_queue(key))
+}
+
+#[inline]
+fn is_queue(key: &[u8]) -> bool {
+    key.contains(&0) && key.windows(WRITE_QUEUE.len()).any(|it| it == WRITE_QUEUE)
 }
 
 /// The databases of a group that names none.

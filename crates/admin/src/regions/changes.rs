@@ -1,9 +1,11 @@
-//! `create`, `add-region`, `refresh` and `remove-region`. Each works out the settings that all regions are to have, and sends them to the
-//! primaries that lack them.
+//! The commands that change a group, among them `create`, `add-region` and `refresh`. Each works out the settings that all regions are to have,
+//! and sends them to the primaries that lack them.
 
 mod databases;
 mod joining;
 mod prefixes;
+mod removal;
+mod write_queues;
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant, SystemTime};
@@ -15,11 +17,10 @@ pub use self::databases::Databases;
 use self::joining::KeyPlan;
 pub use self::joining::{CachesElsewhere, Joining, SharedKeys};
 use super::{
-    NamedRegion, Primary, Servers, Status, addresses_of, group_at, known_addresses, member_servers,
-    servers,
+    NamedRegion, Primary, Servers, Status, addresses_of, group_at, member_servers, servers,
 };
 use crate::backup::counted;
-use crate::operation::{Failure, Operator, Options, Outcome, Remedy};
+use crate::operation::{Failure, Operator, Options, Outcome};
 use crate::restore::values::shown;
 use crate::{Address, Pool, module_types};
 
@@ -63,6 +64,11 @@ struct Found {
 }
 
 impl Found {
+    fn new(name: &str, primaries: Vec<Primary>, passed_over: Vec<String>) -> Found {
+        let (name, keys) = (name.to_owned(), KeyPlan::default());
+        Found { name, primaries, passed_over, keys, is_founder: false }
+    }
+
     fn is_joining(&self) -> bool {
         self.primaries.iter().any(|primary| self.joins(primary))
     }
@@ -86,51 +92,7 @@ impl Found {
         });
         let passed_over = passed_over.collect();
         let primaries = servers.require(|missing| missing.owns_slots || missing.is_running)?;
-        Ok(Found {
-            name: name.to_owned(),
-            primaries,
-            passed_over,
-            keys: KeyPlan::default(),
-            is_founder: false,
-        })
-    }
-
-    /// A region that is to leave the group. Its servers may be down, but a server that runs has to be told.
-    fn leaving(
-        name: &str,
-        group: &Settings,
-        servers: Result<Servers, Failure>,
-    ) -> Result<Found, Failure> {
-        let warning = |failure: &Failure| {
-            format!(
-                "{failure} Writes that no other region has received from it are lost. If it comes back, its links are refused: \
-                 run `larder geo remove-region ADDRESS {name}` with its own address then."
-            )
-        };
-        let (passed_over, mut primaries) = match servers {
-            Ok(servers) => (
-                servers.missing.iter().map(|missing| warning(&missing.failure)).collect(),
-                servers.require(|missing| missing.is_running)?,
-            ),
-            Err(failure) if matches!(failure.remedy, Remedy::Reach(_)) => {
-                (vec![warning(&failure)], Vec::new())
-            }
-            Err(failure) => {
-                let advice = format!(
-                    "{} If region {name} is given up, stop that server instead.",
-                    failure.advice()
-                );
-                return Err(failure.advise(advice));
-            }
-        };
-        primaries.retain(|it| it.settings.group == group.group && it.settings.own_name == name);
-        Ok(Found {
-            name: name.to_owned(),
-            primaries,
-            passed_over,
-            keys: KeyPlan::default(),
-            is_founder: false,
-        })
+        Ok(Found::new(name, primaries, passed_over))
     }
 
     /// Refuses a server that may be a copy: it would get the change in place of the real region.
@@ -293,6 +255,7 @@ impl Operation<'_> {
         }
         if has_joins {
             self.check_documents(&found, &group)?;
+            self.require_no_sole_queues(&group, &found)?;
         }
         let warnings = self.plan_joins(&group, &mut found, joining)?;
         let is_open = has_joins && joining.elsewhere.is_none();
@@ -306,72 +269,6 @@ impl Operation<'_> {
             Some(seed) => self.drop_late_keys(seed, &group, &found).map(|()| outcome),
             None => Ok(outcome),
         }
-    }
-
-    /// Removes regions from the group of the server at `seed`. They may be unreachable.
-    ///
-    /// # Errors
-    /// A region that stays is unreachable.
-    pub fn remove_regions(&mut self, seed: &Address, names: &[String]) -> Result<Outcome, Failure> {
-        if let Some(outcome) = self.remove_copy(seed, names)? {
-            return Ok(outcome);
-        }
-        let (mut group, mut found) = self.find_members(seed, names)?;
-        let links = super::links_of(found.iter().flat_map(|it| &it.primaries).map(|it| &it.info));
-        let broken = links.iter().filter(|link| link.state != "up" && names.contains(&link.peer));
-        let warnings = Vec::from_iter(broken.map(|link| {
-            format!(
-                "The link with {} is {}, so its latest invalidations may never arrive, and the other regions would serve stale values \
-                 until those expire. Repair the link first, or clear their caches afterwards.",
-                link.peer, link.state
-            )
-        }));
-        let staying =
-            found.first().and_then(|it| it.primaries.first()).map(|it| it.address.clone());
-        // The seed may belong to a region that was removed while it was unreachable.
-        for name in names.iter().filter(|it| group.member(it).is_some() || **it == group.own_name) {
-            let addresses = known_addresses(&mut self.pool, &group, name, seed);
-            let servers = servers(&mut self.pool, &addresses);
-            // A repeated run finds a region only through the seed's settings, so the others must leave before those change.
-            let place = if *name == group.own_name { found.len() } else { 0 };
-            found.insert(place, Found::leaving(name, &group, servers)?);
-        }
-        if names.iter().any(|name| group.member(name).is_some()) {
-            group.members.retain(|member| !names.contains(&member.name));
-            group.epoch = next_epoch(newest_epoch(&found));
-        }
-        let outcome = self.apply(&group, &found, warnings)?;
-        if let Some(address) = staying.filter(|_| outcome == Outcome::Done) {
-            self.wait_for_links(&address)?;
-        }
-        if outcome == Outcome::NothingToDo {
-            self.operator.note(&format!("The group has no region {}.", names.join(" or ")));
-        }
-        Ok(outcome)
-    }
-
-    /// If `seed` may be a copy of the one region that is named, takes only that copy out. The real region must stay.
-    fn remove_copy(
-        &mut self,
-        seed: &Address,
-        names: &[String],
-    ) -> Result<Option<Outcome>, Failure> {
-        let group = group_at(&mut self.pool, seed)?;
-        let name = &group.own_name;
-        let mut copy =
-            Found::leaving(name, &group, servers(&mut self.pool, std::slice::from_ref(seed)))?;
-        if names != std::slice::from_ref(name) {
-            return copy.require_confirmed().map(|()| None);
-        }
-        copy.primaries.retain(Primary::is_in_doubt);
-        if copy.primaries.is_empty() {
-            return Ok(None);
-        }
-        let warning = format!(
-            "{seed} may be a copy of region {name}, so only the copy leaves. To remove the region, name a server of another region."
-        );
-        let left = Settings { epoch: group.epoch + 1, ..group.left() };
-        self.apply(&left, &[copy], vec![warning]).map(Some)
     }
 
     /// The newest settings of a group, and all its members but these.
@@ -457,7 +354,7 @@ impl Operation<'_> {
             if !lacking.is_empty() {
                 keys.require_consent(name, self.accepts_loss)?;
                 let text = describe(&settings, &lacking) + &keys.text;
-                steps.push((text, settings, lacking, keys.join));
+                steps.push((text, settings, lacking, keys));
                 losses.extend(
                     (keys.dropped > 0)
                         .then(|| format!("{} in {name}", counted(keys.dropped, "key"))),
@@ -490,11 +387,14 @@ impl Operation<'_> {
             self.has_begun = true;
             run()?;
         }
-        for (number, (text, settings, primaries, join)) in (first..).zip(&steps) {
+        for (number, (text, settings, primaries, keys)) in (first..).zip(&steps) {
             self.operator.begin_step(number, count, text);
             for primary in primaries {
                 let address = &primary.address;
-                if let Some(shared) = join.filter(|_| primary.is_joining()) {
+                if keys.is_swept {
+                    self.sweep(primary, settings)?;
+                }
+                if let Some(shared) = keys.join.filter(|_| primary.is_joining()) {
                     self.send_join(address, settings, shared)?;
                 } else {
                     self.pool.call(address, &["REGION", "CONFIGURE", &settings.to_string()])?;
@@ -605,8 +505,8 @@ fn check_free(primary: &Primary, settings: &Settings) -> Result<(), Failure> {
             let name = &own.name;
             Err(Failure::new(format!("{address} is already region {name}, with other settings."))
                 .advise(format!(
-                    "Take it out of its group first: larder geo remove-region {address} {name}\n\
-                     With profiles, leave the address out, and give --profile for its own first and then for the other regions."
+                    "Take it out of its group first: {}",
+                    removal::command_to_leave(&address.to_string(), name)
                 )))
         }
         _ => Ok(()),

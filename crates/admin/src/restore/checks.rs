@@ -190,7 +190,7 @@ fn require_features(connection: &mut Connection, source: &Source) -> Result<(), 
 pub fn require_nothing_else(session: &mut Session, source: &Source) -> Result<(), Failure> {
     let occupied = |what: String| {
         Failure::new(format!("The target holds other data: {what}."))
-            .advise("Add --replace to delete all of its data first, or --merge to overwrite only what has the same name.")
+            .advise(source.scope.ways_to_overwrite())
     };
     for address in
         source.scope.primaries(session).into_iter().filter(|_| !source.libraries.is_empty())

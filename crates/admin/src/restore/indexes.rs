@@ -38,8 +38,10 @@ pub fn plan(
     let listed = names(&wanted).join(", ");
     if let Some(other) = held.conflict(&wanted).filter(|_| existing == Existing::Refuse) {
         let name = other.name.escape_ascii();
-        return Err(Failure::new(format!("The target holds other data: its search index {name} differs."))
-            .advise("Add --replace to delete all of its data first, or --merge to overwrite only what has the same name."));
+        return Err(Failure::new(format!(
+            "The target holds other data: its search index {name} differs."
+        ))
+        .advise(source.scope.ways_to_overwrite()));
     }
     let text = match (wanted.is_empty(), replaces && !held.definitions.is_empty()) {
         (true, false) => return Ok(plan),

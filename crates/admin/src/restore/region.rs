@@ -23,15 +23,24 @@ use crate::survey::Survey;
 const LINK_WAIT: Duration = Duration::from_secs(10);
 
 /// After the restore, a join could not tell the backup's shared keys from those that the applications have written since.
-fn unlinked(session: &Session) -> Option<String> {
-    let region = session.pool.expected_region.as_ref()?;
-    region.fault(session.survey())?;
-    Some(format!(
-        "The profile records this cluster as region {}, but it is not linked. Link it first with `larder geo refresh`, which brings \
-         the shared keys, and then restore with --local. Otherwise shared keys that were deleted since the backup can come back in \
-         all regions.",
+fn check_unlinked(session: &Session, with_travelling_keys: bool) -> Result<Vec<String>, Failure> {
+    let expected = session.pool.expected_region.as_ref();
+    let Some(region) = expected.filter(|it| it.fault(session.survey()).is_some()) else {
+        return Ok(Vec::new());
+    };
+    let danger = format!(
+        "The profile records this cluster as region {}, but it is not linked. When it joins, shared keys that were deleted since the \
+         backup can come back in all regions.",
         region.name
-    ))
+    );
+    if with_travelling_keys {
+        return Ok(vec![danger]);
+    }
+    Err(Failure::new(danger).advise(format!(
+        "Link it first with `larder geo refresh --profile {}`, which brings the shared keys, and then restore with --local. If no \
+         other region has them any more, add --all-keys.",
+        region.profile
+    )))
 }
 
 /// Refuses a restore that a region could not finish, or whose effect on the other regions cannot be known or was not chosen.
@@ -50,7 +59,7 @@ pub fn check(
         )]);
     }
     let Some(settings) = settings_of(session)? else {
-        return Ok(Vec::from_iter(unlinked(session)));
+        return check_unlinked(session, with_travelling_keys);
     };
     let (shared, cached) = count_travelling(source, &settings)?;
     let peers: Vec<&str> = settings.peers().map(|peer| &*peer.name).collect();

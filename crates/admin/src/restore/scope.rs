@@ -153,6 +153,14 @@ impl Scope {
         text
     }
 
+    /// The advice for a target that holds other data.
+    pub fn ways_to_overwrite(&self) -> String {
+        let deleted = if self.is_partial() { self.subject() } else { "all of its data".to_owned() };
+        format!(
+            "Add --replace to delete {deleted} first, or --merge to overwrite only what has the same name."
+        )
+    }
+
     /// The number of its keys that the target holds.
     pub fn held(&self, session: &mut Session) -> Result<u64, Failure> {
         if !self.is_partial() {

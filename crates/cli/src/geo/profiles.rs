@@ -30,15 +30,21 @@ struct Region {
 impl Profiles {
     /// The named profiles and those that they have recorded. `None` if one login serves all regions.
     pub fn open(login: &Login) -> Result<Option<Profiles>, String> {
-        let (mut regions, mut others) = (Vec::new(), Vec::new());
+        Ok(Profiles::of_group(login)?.filter(|it| it.regions.len() + it.missing.len() > 1))
+    }
+
+    /// The same, or the profile of a group's last region, which still has the login and the CAs of its former links.
+    pub fn of_group(login: &Login) -> Result<Option<Profiles>, String> {
+        let (mut regions, mut others, mut is_recorded) = (Vec::new(), Vec::new(), false);
         for profile in login.only_profiles()? {
             let record = Record::read(&profile)?;
+            is_recorded |= record.is_some();
             let beside = profile.folder.join("..");
             regions.push(Region::new(profile, record.as_ref()));
             others
                 .extend(record.into_iter().flat_map(|it| it.others).map(|it| (it, beside.clone())));
         }
-        if regions.len() + others.len() < 2 {
+        if regions.len() < 2 && !is_recorded {
             return Ok(None);
         }
         let mut missing = Vec::new();

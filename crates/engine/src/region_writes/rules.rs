@@ -4,7 +4,7 @@ use larder_commands::rules::Touches;
 pub use larder_commands::sharing::Rule;
 use larder_commands::sharing::{FIELD_TTLS, LISTS_AND_STREAMS, Shared};
 use larder_commands::{CommandError, json};
-use larder_regions::{Mode, Settings};
+use larder_regions::{Mode, SOLE_QUEUE_CURE, Settings};
 use larder_store::{DbIndex, Kind, View};
 
 use crate::regions::values;
@@ -50,6 +50,14 @@ pub fn check_databases(
         true => Err(refusal("moves between databases")),
         false => Ok(()),
     }
+}
+
+/// The refusal of a write to a queue that relies on being the only one. Each region has its own, and no worker sees the others'.
+#[cold]
+pub fn sole_queue() -> CommandError {
+    CommandError::new(format!(
+        "ERR A write-behind queue could save an older row over another region's newer one. {SOLE_QUEUE_CURE}"
+    ))
 }
 
 /// What a key holds that regions cannot merge.

@@ -14,9 +14,6 @@ use crate::replication::primary::Primary;
 use crate::system::clock::Instant;
 use crate::system::log::warning;
 
-/// The time between two marks on a link.
-pub(super) const BEAT: Duration = Duration::from_millis(500);
-
 /// The server as the regions runtime sees it.
 pub trait RegionHost: ClusterHost {
     /// The runtime's state.

@@ -4,8 +4,9 @@ use std::sync::atomic::Ordering;
 
 use larder_base::time::Millis;
 use larder_regions::Member;
+use larder_regions::link::BEAT;
 
-use super::host::{BEAT, RegionHost};
+use super::host::RegionHost;
 
 /// A tool needs only one server of a region that answers.
 const NODES_SHOWN: usize = 16;

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use larder_base::rng::Rng;
-use larder_regions::link::Beat;
+use larder_regions::link::{BEAT, Beat};
 use larder_regions::{Slots, Stamp};
 use larder_store::DbIndex;
 
 use super::evictions::{self, TombstoneLimit};
-use super::host::{BEAT, Peer, RegionHost};
+use super::host::{Peer, RegionHost};
 use super::primary::{self, Primary};
 use super::{claim, dialer, file, time};
 use crate::durability::region_state;

@@ -1,6 +1,8 @@
 //! The databases of a group: the operator's choice, and what the regions must fulfil for it. A group never gains a database by
 //! itself, because a deletion in one region's job queue would then empty those of the others.
 
+use std::collections::BTreeMap;
+
 use larder_base::DatabaseSet;
 use larder_regions::Settings;
 
@@ -53,13 +55,23 @@ impl Operation<'_> {
         group: &Settings,
         found: &[Found],
     ) -> Result<(), Failure> {
+        let mut by_database = BTreeMap::new();
         for Found { name, primaries, .. } in found {
             self.operator.progress(&format!("Reading the other databases of {name}."));
-            if let Some(stray) = strays::find(&mut self.pool, primaries, group, usize::MAX)?.pop() {
-                return Err(Failure::new(stray.problem(name)).advise(stray.advice));
+            for stray in strays::find(&mut self.pool, primaries, group, usize::MAX)? {
+                let text = || (stray.problem(name), stray.advice.clone());
+                by_database.entry(stray.database).or_insert_with(text);
             }
         }
-        Ok(())
+        let (problems, advice): (Vec<_>, Vec<_>) = by_database.into_values().unzip();
+        let advice = match &advice[..] {
+            [] => return Ok(()),
+            [only] => only.clone(),
+            _ => "Choose for each of these databases. Name all databases of your caches in --invalidate-databases, and all whose keys are \
+                  to stay in their region in --local-databases. Shared keys must be in database 0."
+                .to_owned(),
+        };
+        Err(Failure::new(problems.join("\n")).advise(advice))
     }
 
     /// Refuses settings whose databases a primary cannot have, before any region is changed.

@@ -22,12 +22,12 @@ pub enum SharedKeys {
     Drop,
 }
 
-/// What becomes of the `invalidate` keys of the other regions, which the deletions in a joining region have not reached.
+/// What becomes of the `invalidate` keys of the other regions, which the deletions in a joining or leaving region have not reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CachesElsewhere {
     /// All regions drop them.
     Drop,
-    /// They stay, because the applications of the joining region have changed nothing.
+    /// They stay, because the applications of that region have changed nothing.
     Keep,
 }
 
@@ -51,6 +51,8 @@ pub(super) struct KeyPlan {
     pub text: String,
     /// The number of keys that it deletes.
     pub dropped: u64,
+    /// The command deletes the `invalidate` keys itself, before it sends the settings.
+    pub is_swept: bool,
     /// The `invalidate` keys among them that have no TTL.
     lasting: Option<Lasting>,
 }
@@ -64,7 +66,7 @@ struct Lasting {
 
 impl KeyPlan {
     /// Adds the dropping of `invalidate` keys. `which` describes them.
-    pub fn drop_cached(&mut self, census: Census, which: &str) {
+    fn drop_cached(&mut self, census: Census, which: &str) {
         self.text += &census.clause(which);
         self.dropped += census.cached;
         if let Some(Lasting { count, example }) = census.lasting {
@@ -90,7 +92,7 @@ impl KeyPlan {
 
 /// The keys of a region that a plan concerns.
 #[derive(Default)]
-pub(super) struct Census {
+struct Census {
     /// The `invalidate` keys that are to be dropped.
     cached: u64,
     /// Those of them without a TTL.
@@ -158,16 +160,59 @@ impl Operation<'_> {
         group: &Settings,
         found: &[Found],
     ) -> Result<Vec<String>, Failure> {
+        if distrusts_all(group) { Ok(Vec::new()) } else { self.holders_of_caches(group, found) }
+    }
+
+    /// The same, even if a change that is under way drops them.
+    pub(super) fn holders_of_caches(
+        &mut self,
+        group: &Settings,
+        found: &[Found],
+    ) -> Result<Vec<String>, Failure> {
         let mut holders = Vec::new();
-        if group.may_have(Mode::Invalidate, b"") && !distrusts_all(group) {
-            for region in found {
-                let count = self.count_keys(region.members(), group, &|_, _| true)?.cached;
-                holders.extend(
-                    (count > 0).then(|| format!("{} in {}", counted(count, "key"), region.name)),
-                );
-            }
+        for region in found.iter().filter(|_| group.may_have(Mode::Invalidate, b"")) {
+            let count = self.count_keys(region.members(), group, &|_, _| true)?.cached;
+            holders.extend(
+                (count > 0).then(|| format!("{} in {}", counted(count, "key"), region.name)),
+            );
         }
         Ok(holders)
+    }
+
+    /// Adds to the plan of a member that it drops the chosen ones among its `invalidate` keys.
+    pub(super) fn plan_drop(
+        &mut self,
+        group: &Settings,
+        region: &mut Found,
+        is_chosen: &dyn Fn(u8, &[u8]) -> bool,
+    ) -> Result<(), Failure> {
+        let census = self.count_keys(region.members(), group, is_chosen)?;
+        region.keys.drop_cached(census, "keys that may have missed an invalidation");
+        Ok(())
+    }
+
+    /// Deletes the `invalidate` keys of a primary, apart from the kept ones.
+    pub(super) fn sweep(&mut self, primary: &Primary, group: &Settings) -> Result<(), Failure> {
+        let (address, mut count) = (&primary.address, 0);
+        let groups = self.key_groups(address).ok_or_else(|| {
+            Failure::new(format!(
+                "The key groups of {address} cannot be read, so kept keys would be dropped too."
+            ))
+            .advise("Log in as a user who may run CONFIG GET.")
+        })?;
+        let rules = kept::rules(&groups);
+        self.has_begun = true;
+        in_databases(self.pool.connection(address)?, group.linked_databases(), |connection, db| {
+            let is_dropped = |key: &[u8]| {
+                group.mode_at(db, key) == Some(Mode::Invalidate)
+                    && !rules.as_ref().is_some_and(|it| it.has(db, key))
+            };
+            scan(connection, |connection, keys| {
+                count += unlink(connection, keys, is_dropped)?;
+                self.operator.progress(&format!("Dropped {count} keys of {address}."));
+                Ok(())
+            })
+        })
     }
 
     /// Refuses a join that could leave stale keys in the other regions. Only the operator knows whether the joining one has served.
@@ -297,12 +342,10 @@ impl Operation<'_> {
             let mut count = 0;
             self.has_begun = true;
             scan(self.pool.connection(address)?, |connection, keys| {
-                let shared = keys.iter().filter(|key| settings.mode_of(key) == Some(Mode::Shared));
-                let deletions: Vec<_> = shared.map(|key| vec![b"UNLINK".as_slice(), key]).collect();
-                count += deletions.len();
+                let is_shared = |key: &[u8]| settings.mode_of(key) == Some(Mode::Shared);
+                count += unlink(connection, keys, is_shared)?;
                 self.operator.progress(&format!("Dropped {count} shared keys of {address}."));
-                let mut replies = connection.pipeline(&deletions)?.into_iter();
-                replies.try_for_each(|reply| connection.checked(reply).map(drop))
+                Ok::<_, Failure>(())
             })?;
         }
         self.pool.call(address, &["REGION", "CONFIGURE", &settings.to_string(), word])?;
@@ -310,7 +353,7 @@ impl Operation<'_> {
     }
 
     /// Counts the shared keys of these primaries, and the chosen ones among their `invalidate` keys.
-    pub(super) fn count_keys<'p>(
+    fn count_keys<'p>(
         &mut self,
         primaries: impl Iterator<Item = &'p Primary>,
         group: &Settings,
@@ -352,6 +395,18 @@ impl Operation<'_> {
         }
         Ok(census)
     }
+}
+
+/// Deletes the chosen ones among these keys, and returns their number.
+fn unlink(
+    node: &mut Connection,
+    keys: &[&[u8]],
+    is_chosen: impl Fn(&[u8]) -> bool,
+) -> Result<usize, Failure> {
+    let chosen = keys.iter().filter(|key| is_chosen(key));
+    let deletions: Vec<_> = chosen.map(|key| vec![b"UNLINK".as_slice(), key]).collect();
+    node.pipeline(&deletions)?.into_iter().try_for_each(|reply| node.checked(reply).map(drop))?;
+    Ok(deletions.len())
 }
 
 fn undecided(name: &str, count: u64) -> Failure {

@@ -62,6 +62,7 @@ impl Operation<'_> {
         self.check_fit(&group, &found)?;
         if is_other {
             self.require_no_strays(&group, &found)?;
+            self.require_no_sole_queues(&group, &found)?;
         }
         self.plan_change(&group, &mut found)?;
         let outcome = self.apply(&group, &found, Vec::new())?;
@@ -105,9 +106,7 @@ impl Operation<'_> {
             return Ok(());
         }
         for region in found.iter_mut().filter(|it| it.members().next().is_some()) {
-            let is_chosen = |db, key: &[u8]| group.starts_to_invalidate(db, key);
-            let census = self.count_keys(region.members(), group, &is_chosen)?;
-            region.keys.drop_cached(census, "keys that may have missed an invalidation");
+            self.plan_drop(group, region, &|db, key| group.starts_to_invalidate(db, key))?;
         }
         Ok(())
     }

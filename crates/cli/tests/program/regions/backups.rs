@@ -158,7 +158,8 @@ fn a_region_restores_its_own_keys_and_leaves_all_that_travel_alone() {
         assert_eq!(a.ask("MGET own s:ended s:n s:later c:page c:later"), "nil nil 105 x new x");
     }
     b.ask("SET later x");
-    assert!(restore("--local --yes").1.contains("holds other data"));
+    let (_, text) = restore("--local --yes");
+    assert!(text.contains("holds other data") && text.contains("delete all local keys"), "{text}");
     for flags in ["--yes", "--merge --yes", "--replace --yes", "--merge --match c:* --yes"] {
         let (status, text) = restore(flags);
         assert!(

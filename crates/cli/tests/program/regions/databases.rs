@@ -122,6 +122,25 @@ fn keys_in_another_database_need_a_choice_and_are_reported_later() {
 
 #[test]
 #[ignore = "needs several servers"]
+fn a_refusal_names_all_databases_and_one_that_leaves_the_group_needs_a_new_choice() {
+    let [a, b] = [(); 2].map(|()| Site::start(&[]));
+    select(&a, 1).ask("MSET c:page old s:id 1");
+    select(&a, 2).ask("RPUSH c:jobs 1");
+    let line =
+        format!("create --yes --invalidate c: --shared s: r0={} r1={}", a.address(), b.address());
+    let (status, text) = geo(&line);
+    assert!(status == 1 && text.contains("database 1,") && text.contains("database 2,"), "{text}");
+    // Database 1 is in both lists: the second is for its key with a shared prefix.
+    let lists = "--invalidate-databases 1 --local-databases 1,2 --keep-elsewhere";
+    assert_eq!(geo(&format!("{line} {lists}")).0, 0);
+    let change = format!("change-prefixes {} --yes --invalidate-databases 3", a.address());
+    let (status, text) = geo(&change);
+    assert!(status == 1 && text.contains("database 1,") && !text.contains("database 2,"), "{text}");
+    assert_eq!(geo(&format!("{change} --local-databases 1,2")).0, 0);
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn only_databases_outside_the_group_can_be_unsharded() {
     let (nodes, b) = (cluster(2, Duration::ZERO, &DATABASES), Site::start(&[]));
     let seed = nodes[0].server.address();

@@ -45,6 +45,49 @@ fn regions_join_and_leave() {
 
 #[test]
 #[ignore = "needs several servers"]
+fn a_removal_over_a_broken_link_leaves_no_stale_key_unless_that_is_chosen() {
+    let keep = ["--key-groups", "kept prefix=c:kept: keep"];
+    let [a, b, c, d] = [(); 4].map(|()| Site::start(&keep));
+    create("--invalidate c: --shared s: --local c:lock:", &[&a, &b, &c, &d]);
+    let remove = |rest: &str| geo(&format!("remove-region --yes {} {rest}", a.address()));
+    let fill = |site: &Site| site.ask("MSET c:page old c:kept:1 old c:lock:1 old s:id old own old");
+    let read = |site: &Site| site.ask("MGET c:page c:kept:1 c:lock:1 s:id own");
+    fill(&a);
+    let (status, text) = remove("r3");
+    assert!(status == 0 && !text.contains("Warning"), "{text}");
+    assert_eq!(read(&a), "old old old old old");
+
+    // First two regions stay, and then only one.
+    for (name, leaving, staying) in [("r2", &c, &[&a, &b][..]), ("r1", &b, &[&a])] {
+        staying.iter().for_each(|site| drop(fill(site)));
+        set_cut(&[leaving], true);
+        let mut rest = name.to_owned();
+        for (loss, flag) in
+            [("may be stale", "--drop-everywhere"), ("without a TTL", "--accept-loss")]
+        {
+            let (status, text) = remove(&rest);
+            assert!(status == 1 && text.contains(loss) && text.contains(flag), "{text}");
+            assert!(text.contains("Nothing was changed"), "{text}");
+            rest += &format!(" {flag}");
+        }
+        let (status, text) = remove(&rest);
+        assert!(status == 0 && text.contains("spare 1 kept key"), "{text}");
+        staying.iter().for_each(|site| assert_eq!(read(site), "nil old old old old"));
+    }
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_removal_keeps_the_caches_if_the_operator_vouches_for_them() {
+    let (a, b) = pair("--invalidate c:");
+    a.ask("SET c:page old");
+    set_cut(&[&b], true);
+    let (status, text) = geo(&format!("remove-region --yes {} r1 --keep-elsewhere", a.address()));
+    assert_eq!((status, a.ask("GET c:page").text()), (0, "old".into()), "{text}");
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn an_interrupted_removal_is_finished_by_the_next_run() {
     for failing in 0..2 {
         let sites = <[Site; 2]>::from(pair("--shared s:"));

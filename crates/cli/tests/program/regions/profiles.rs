@@ -47,11 +47,31 @@ fn check_links(folder: &Folder, value: &str) {
     until("the write has arrived", || tool(folder, "cli --profile us GET s:k").1.contains(value));
 }
 
+/// Follows the advice of each command.
+fn remove_while_down_and_add_again(folder: &Folder) -> Node {
+    expect(folder, "geo remove-region us --profile eu --yes", true, "geo refresh --new-password");
+    let password = fs::read_to_string(folder.path("us/passwords/region-link")).unwrap();
+    let old_login = format!("cli --profile eu --user region-link -a {} PING", password.trim());
+    let trusts = || tool(folder, "cli --profile eu CONFIG GET tls-region-ca").1.contains("MII");
+    assert!(trusts() && !tool(folder, &old_login).1.contains("WRONGPASS"));
+    expect(folder, "geo refresh --profile eu --new-password --yes", true, "Done");
+    assert!(!trusts() && tool(folder, &old_login).1.contains("WRONGPASS"));
+
+    let us = start(folder, REGIONS[1]);
+    let add = "geo add-region us=127.0.73.2:7000 --profile eu --profile us --merge-shared --yes";
+    let advice = "geo remove-region us --profile OWN --profile OTHER";
+    expect(folder, add, false, advice);
+    expect(folder, &(advice.replace("OWN", "us").replace("OTHER", "eu") + " --yes"), true, "Done");
+    expect(folder, add, true, "Done");
+    check_links(folder, "fourth");
+    us
+}
+
 #[test]
 #[ignore = "needs several servers"]
 fn linked_profiles_keep_their_own_ca_and_outlast_rotations() {
     let folder = Folder::new("region-profiles");
-    let [eu, _us] = REGIONS.map(|(name, host)| {
+    let [eu, us] = REGIONS.map(|(name, host)| {
         expect(&folder, &format!("init {name} {host}=zone --bind-own-address"), true, "");
         let node = start(&folder, (name, host));
         expect(&folder, &format!("cluster apply --profile {name} --yes --allow-risk"), true, "");
@@ -87,6 +107,7 @@ fn linked_profiles_keep_their_own_ca_and_outlast_rotations() {
     drop(eu);
     let eu = start(&folder, REGIONS[0]);
     check_links(&folder, "second");
+    expect(&folder, "cluster backup saved --profile eu --yes", true, "");
 
     drop(eu);
     for file in fs::read_dir(folder.path("eu/nodes/127.0.73.1")).unwrap() {
@@ -101,6 +122,8 @@ fn linked_profiles_keep_their_own_ca_and_outlast_rotations() {
     expect(&folder, "cluster apply --profile eu --yes --allow-risk", true, cure);
     expect(&folder, "cluster apply --profile eu --dry-run --allow-risk", true, cure);
     expect(&folder, "cluster status --profile eu --json", false, "region_not_linked");
+    expect(&folder, "cluster restore saved --profile eu --yes", false, "restore with --local");
+    expect(&folder, "cluster restore saved --profile eu --all-keys --dry-run", true, "not linked");
     expect(&folder, "cli --profile eu SET s:new merged", true, "OK");
     expect(&folder, "geo refresh --profile us --yes", false, "holds 1 shared key");
     expect(&folder, "geo refresh --profile eu --merge-shared --yes", true, "Done");
@@ -108,6 +131,9 @@ fn linked_profiles_keep_their_own_ca_and_outlast_rotations() {
     assert!(!tool(&folder, "cluster status --profile eu --json").1.contains("region_not_linked"));
     expect(&folder, "geo change-prefixes --invalidate c: --profile eu --yes", true, "Done");
     check_links(&folder, "third");
+
+    drop(us);
+    let _us = remove_while_down_and_add_again(&folder);
 
     fs::rename(folder.path("us"), folder.path("elsewhere")).unwrap();
     expect(&folder, "geo status --profile eu", true, "Region us was not asked");

@@ -127,7 +127,8 @@ pub fn remove(world: &mut World) -> Result<()> {
     if is_lost {
         world.kill(&[third])?;
     }
-    world.tool(&format!("geo remove-region {} third", world.address(HOME)))?;
+    // No client writes to the third region.
+    world.tool(&format!("geo remove-region {} third --keep-elsewhere", world.address(HOME)))?;
     if !is_lost && world.info(third, "regions")?.has("regions_enabled", "1") {
         world.stage.report("false-success", "a removed region is still a region".to_owned());
     }
