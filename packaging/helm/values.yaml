@@ -35,6 +35,12 @@ auth:
 #   shop: {rules: "on ~shop:* +@all -@dangerous +info +role max-rate=5000", existingSecret: shop-login}
 users: {}
 
+# The user oncall, who sees all lists of the status page but no value. An entry of that name in `users` replaces it.
+oncall:
+  enabled: true
+  # A Secret like the one above. Empty: the chart generates NAME-oncall, but leaves the user out if nodes.existingSecret is set.
+  existingSecret: ""
+
 # Options that can change while the nodes run. They override the chart's own: `maxmemory 70%`, `maxmemory-policy volatile-adaptive`,
 # `appendonly yes` and `cluster-node-timeout 3000`.
 options: {}

@@ -116,6 +116,8 @@ def check_ports(cache: Release) -> None:
     basic = base64.b64encode(":".join(cache.plane.secret(one["name"])[one["key"]] for one in sources).encode()).decode()
     headers = f"Host: {cache.host}\r\nAuthorization: Basic {basic}\r\nConnection: close"
     assert "redis_cluster_state 1" in exchange(8080, f"GET /metrics HTTP/1.1\r\n{headers}\r\n\r\n")
+    oncall = f"AUTH oncall {cache.plane.secret('cache-oncall')['password']}\r\nGET greeting\r\nQUIT\r\n"
+    assert exchange(6379, oncall).startswith("+OK\n-NOPERM")
     groups = cache.plane.call("GET", f"{kinds}/prometheusrules/cache")["spec"]["groups"]
     job = target["relabelings"][0]["replacement"]
     assert all(job in rule["expr"] for group in groups for rule in group["rules"])

@@ -28,6 +28,9 @@ test("a user who may not browse is told so, and can change the user there", asyn
   await shows(page, "#user", "monitor");
   await shows(page, "#verdict .primaries", cluster.primary.address);
   await shows(page, "#clients", "needs the permission to run CLIENT LIST");
+  await page.getByRole("link", { name: "Metrics" }).click();
+  await shows(page, "#metrics pre", "redis_connected_clients");
+  await inspect(page, "metrics");
   await page.getByRole("link", { name: "Key browser" }).click();
   await shows(page, "#browser .problem", "User monitor has no permissions to run the 'scan' command.");
   await page.locator("#browser").getByRole("button", { name: "Change user" }).click();

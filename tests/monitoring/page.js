@@ -130,6 +130,16 @@ test("a pasted name finds its key, and values are readable", async () => {
   await page.getByRole("button", { name: "Copy value" }).click();
   assert.equal(await page.evaluate("navigator.clipboard.readText()"), `कुंजी:❤️${text}`);
 
+  await cluster.client.set(`long:${"n".repeat(5000)}`, "a long name");
+  await cluster.client.call("PEXPIREAT", `long:${"n".repeat(5000)}`, "9000000000000000000");
+  await search("long:*");
+  await page.locator("#browser .found li a").filter({ hasText: "long:n" }).click();
+  await shows(page, "#browser .key", /until the far future.*a long name/s);
+  await cluster.client.hset("basket", "tea", "1");
+  await cluster.client.call("HEXPIRE", "basket", 258_000, "FIELDS", 1, "tea");
+  await search("basket");
+  await shows(page, "#browser .key tbody tr", /tea12 d 23 h (39|40) min, until/);
+
   await cluster.client.rpush("jobs", `${"j".repeat(600)}end`);
   await search("jobs");
   await follow("Show in full");
@@ -161,8 +171,13 @@ test("a failover and a slot move appear as they happen", async () => {
   const [primary, replica] = [cluster.nodes[2], cluster.nodes[5]];
   // Without this, the failover can be over between two refreshes.
   await replica.client.config("SET", "cluster-replica-no-failover", "yes");
+  await primary.client.client("PAUSE", 1, "WRITE");
+  const holders = cluster.nodes.filter((node) => node !== primary);
+  const copies = () => Promise.all(holders.map(({ client }) => client.info("timelinecopies")));
+  await until("another node has the event", async () => (await copies()).join().includes("CLIENT PAUSE"));
   await primary.kill();
   await shows(page, "#verdict .word", "Down");
+  await shows(page, "#timeline .pause", `Recorded on ${primary.address}`);
   await shows(page, "#timeline li", `Node ${primary.address} failed.`);
   await shows(page, "#slow", `slow commands of ${primary.address} are missing`);
   await inspect(page, "down");

@@ -26,6 +26,15 @@ export function keepLogin(authorization) {
  * @param {Record<string, string>} parameters
  */
 export async function ask(path, parameters = {}, authorization = sessionStorage.getItem(STORED_AS)) {
+  return JSON.parse(await askForText(path, parameters, authorization));
+}
+
+/**
+ * The same for any text.
+ * @param {string} path
+ * @param {Record<string, string>} parameters
+ */
+export async function askForText(path, parameters = {}, authorization = sessionStorage.getItem(STORED_AS)) {
   // `fetch` refuses a relative URL if the address of the page contains a password.
   const url = new URL(path, location.origin + location.pathname);
   url.search = new URLSearchParams(parameters).toString();
@@ -33,7 +42,7 @@ export async function ask(path, parameters = {}, authorization = sessionStorage.
   const response = await fetch(url, { headers, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => null);
   if (!response) throw new Error("This node does not answer.");
   if (!response.ok) throw new ([401, 403].includes(response.status) ? Refusal : Error)((await response.text()).trim());
-  return response.json();
+  return response.text();
 }
 
 /** @param {unknown} error */

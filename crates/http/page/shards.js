@@ -25,9 +25,9 @@ export function isDown(node) {
  * @param {string} what The subject of its sentence, in the plural.
  * @param {(details: Details) => unknown} part A node's contribution.
  */
-export function noteOnMissing({ survey, details }, what, part) {
+export function noteOnMissing({ survey, details }, what, part, verb = "are") {
   const missing = survey.nodes.filter(({ id }) => !details[id] || !part(details[id])).map((node) => node.address);
-  return missing.length > 0 && note(`Incomplete: the ${what} of ${format.some(missing)} are missing.`);
+  return missing.length > 0 && note(`Incomplete: the ${what} of ${format.some(missing)} ${verb} missing.`);
 }
 
 /**

@@ -94,7 +94,7 @@ export interface SlowCommand {
   count: number;
   last_s: number;
   words: (string | null)[];
-  client: string;
+  client: string | null;
   client_name: string;
 }
 
@@ -133,6 +133,7 @@ export interface TimelineEvent {
   kind: string;
   text: string;
   keys?: number;
+  requests?: number;
   repeats: number;
   cause?: { user: string | null; address: string | null; name: string | null };
   nodes: string[];
@@ -154,7 +155,7 @@ export interface Status {
 
 /** The document at /api/keys (src/keys.rs). */
 export interface FoundKeys {
-  keys: { name: string; is_cut: boolean; is_exact: boolean }[];
+  keys: { name: string; locator: string | null; is_exact: boolean }[];
   missing: string[];
   cursor: string | null;
 }
@@ -171,6 +172,7 @@ export interface KeyValue {
   entry: { stored_ms: number; fresh_until_ms: number; version: string; tags: string[]; absence: string | null } | null;
   columns: string[];
   rows: Cell[][];
+  field_ttls_ms: (number | null)[];
   is_partial: boolean;
   next: string | null;
   notice: string | null;

@@ -10,7 +10,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use crate::metrics::Sample;
-use crate::timeline::{Sight, Timeline, Topology};
+use crate::timeline::{Sight, Silence, Timeline, Topology};
 
 /// The server. These methods run on the thread that answers probes, so none of them may wait for a worker.
 pub trait Host: Send + Sync + 'static {
@@ -55,6 +55,9 @@ pub trait Host: Send + Sync + 'static {
 
     /// The current assignment of slots to nodes.
     fn topology(&self) -> Topology;
+
+    /// The nodes that do not answer this one.
+    fn silence(&self) -> Silence;
 
     /// The client port that people know this node by.
     fn client_port(&self) -> u16;

@@ -14,6 +14,7 @@ use larder_admin::keys::printable;
 use larder_admin::replies::{items, text};
 use larder_admin::{Access, Address, Value};
 use larder_base::Slot;
+use larder_base::hash::KeyHasher;
 use serde::Serialize;
 
 use self::link::Link;
@@ -37,6 +38,8 @@ const SHARD_TIME: Duration = Duration::from_secs(2);
 const KEY_TIME: Duration = Duration::from_secs(5);
 /// A longer name is cut short in the list. With its escapes, it might not fit into a URL.
 const NAME_BYTES_MAX: usize = 4096;
+/// So much of such a name is the pattern with which it is found again.
+const START_BYTES: usize = 256;
 
 /// Why a request has no answer, as a sentence for the viewer.
 #[derive(Debug)]
@@ -71,7 +74,8 @@ struct Found {
 #[derive(Serialize)]
 struct Name {
     name: String,
-    is_cut: bool,
+    /// For a name that is cut short: a digest of the whole, and the cursor at which the search met it.
+    locator: Option<String>,
     /// It is the whole text that the viewer has typed.
     is_exact: bool,
 }
@@ -107,19 +111,20 @@ impl<'r> Browser<'r> {
     pub fn search(&self) -> Result<String, Problem> {
         let search = Search::of(self.query)?;
         let cursor = query::parameter(self.query, "cursor").unwrap_or_else(|| "0-0".into());
-        let cursor =
-            cursor.split_once('-').and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
-        let (first, cursor): (u16, u64) = cursor
-            .ok_or_else(|| Problem::Request("The cursor is not one of this server's.".into()))?;
+        let (first, cursor) = cursor_of(&cursor)?;
         let mut found = Found::default();
         if (first, cursor) == (0, 0) {
             let exact = search.names.iter().filter(|name| self.exists(name));
-            found.keys.extend(exact.map(|name| Name { is_exact: true, ..Name::of(name) }));
+            found.keys.extend(exact.map(|name| Name {
+                name: printable(name),
+                locator: None,
+                is_exact: true,
+            }));
         }
         let mut scan = Scan { search, begun: Instant::now(), sent: 0, count: KEYS_WANTED };
         for (slot, address) in self.primaries().into_iter().filter(|it| it.0 >= first) {
             let from = if slot == first { cursor } else { 0 };
-            match self.scan_shard(&mut scan, (address, from), &mut found.keys) {
+            match self.scan_shard(&mut scan, address, (slot, from), &mut found.keys) {
                 Ok(None) => {}
                 Ok(Some(cursor)) => {
                     found.cursor = Some(format!("{slot}-{cursor}"));
@@ -145,7 +150,8 @@ impl<'r> Browser<'r> {
     fn scan_shard(
         &self,
         scan: &mut Scan,
-        (address, mut cursor): (Address, u64),
+        address: Address,
+        (slot, mut cursor): (u16, u64),
         keys: &mut Vec<Name>,
     ) -> Result<Option<u64>, Problem> {
         let mut link = self.link(address, SHARD_TIME);
@@ -153,17 +159,12 @@ impl<'r> Browser<'r> {
             && scan.sent < SCANS_MAX
             && scan.begun.elapsed() < SEARCH_TIME
         {
-            let (from, most, search) = (cursor.to_string(), scan.count.to_string(), &scan.search);
-            let words =
-                [b"SCAN", from.as_bytes(), b"MATCH", &search.glob, b"COUNT", most.as_bytes()];
-            let reply = link.call(&words)?;
-            let [next, names] = items(&reply) else { return Err(link.unexpected("SCAN")) };
-            cursor = text(next).parse().map_err(|_| link.unexpected("SCAN"))?;
-            let is_shown = |it: &&[u8]| search.selects(it) && self.viewer.may_read_key(self.db, it);
-            let before = keys.len();
-            keys.extend(
-                items(names).iter().filter_map(Value::as_bytes).filter(is_shown).map(Name::of),
-            );
+            let (search, before) = (&scan.search, keys.len());
+            let (next, names) = scan_step(&mut link, cursor, &search.glob, scan.count)?;
+            let is_shown =
+                |it: &&Vec<u8>| search.selects(it) && self.viewer.may_read_key(self.db, it);
+            keys.extend(names.iter().filter(is_shown).map(|name| Name::of(name, (slot, cursor))));
+            cursor = next;
             if keys.len() - before < KEYS_WANTED / 4 {
                 scan.count = (2 * scan.count).min(COUNT_MAX);
             }
@@ -178,7 +179,10 @@ impl<'r> Browser<'r> {
     /// The key `name`, with a part of its value.
     pub fn key(&self) -> Result<String, Problem> {
         let name = query::parameter(self.query, "name");
-        let name = query::name_of(&name.ok_or_else(|| Problem::Request("Name a key.".into()))?);
+        let mut name = query::name_of(&name.ok_or_else(|| Problem::Request("Name a key.".into()))?);
+        if let Some(locator) = query::parameter(self.query, "locator") {
+            name = self.whole_name(&name, &locator)?;
+        }
         if !self.viewer.may_read_key(self.db, &name) {
             return Err(Problem::Permission(
                 "This user has no permission to read this key.".into(),
@@ -189,6 +193,26 @@ impl<'r> Browser<'r> {
             is_full: query::parameter(self.query, "full").is_some(),
         };
         to_json(&value::read(&mut self.link(self.own.clone(), KEY_TIME), &name, &part)?)
+    }
+
+    /// Finds a name again that was cut short, by repeating the scan from where it met the name.
+    fn whole_name(&self, start: &[u8], locator: &str) -> Result<Vec<u8>, Problem> {
+        let gone = || Problem::Request("This key has gone or moved. Search for it again.".into());
+        let (wanted, cursor) = locator.split_once('-').unwrap_or_default();
+        let (slot, mut cursor) = cursor_of(cursor)?;
+        let (_, address) = self.primaries().into_iter().find(|it| it.0 == slot).ok_or_else(gone)?;
+        let glob = search::starting_with(start.get(..START_BYTES).unwrap_or(start));
+        let mut link = self.link(address, KEY_TIME);
+        for _ in 0..SCANS_MAX {
+            let (next, names) = scan_step(&mut link, cursor, &glob, KEYS_WANTED)?;
+            let is_meant = |name: &Vec<u8>| name.starts_with(start) && digest(name) == wanted;
+            match names.into_iter().find(is_meant) {
+                Some(name) => return Ok(name),
+                None if next == 0 => break,
+                None => cursor = next,
+            }
+        }
+        Err(gone())
     }
 
     fn link(&self, address: Address, time: Duration) -> Link<'_> {
@@ -215,10 +239,36 @@ impl<'r> Browser<'r> {
 }
 
 impl Name {
-    fn of(name: &[u8]) -> Name {
+    fn of(name: &[u8], (slot, cursor): (u16, u64)) -> Name {
         let start = name.get(..NAME_BYTES_MAX).unwrap_or(name);
-        Name { name: printable(start), is_cut: start.len() < name.len(), is_exact: false }
+        let locator =
+            (start.len() < name.len()).then(|| format!("{}-{slot}-{cursor}", digest(name)));
+        Name { name: printable(start), locator, is_exact: false }
     }
+}
+
+fn digest(name: &[u8]) -> String {
+    format!("{:016x}", KeyHasher::new(0, 0).hash(name))
+}
+
+fn cursor_of(text: &str) -> Result<(u16, u64), Problem> {
+    let cursor = text.split_once('-').and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
+    cursor.ok_or_else(|| Problem::Request("The cursor is not one of this server's.".into()))
+}
+
+/// One SCAN: the next cursor, and the names.
+fn scan_step(
+    link: &mut Link<'_>,
+    cursor: u64,
+    glob: &[u8],
+    count: usize,
+) -> Result<(u64, Vec<Vec<u8>>), Problem> {
+    let (from, most) = (cursor.to_string(), count.to_string());
+    let reply =
+        link.call(&[b"SCAN", from.as_bytes(), b"MATCH", glob, b"COUNT", most.as_bytes()])?;
+    let [next, names] = items(&reply) else { return Err(link.unexpected("SCAN")) };
+    let next = text(next).parse().map_err(|_| link.unexpected("SCAN"))?;
+    Ok((next, items(names).iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect()))
 }
 
 fn to_json(answer: &impl Serialize) -> Result<String, Problem> {

@@ -5,8 +5,12 @@ use std::collections::{HashMap, HashSet};
 
 use larder_admin::keys::plain_prefixes;
 
-/// A prefix is shown if so many keys of a sample have it.
-const SHARED_BY_MIN: usize = 16;
+/// A prefix is shown only if so many keys of a sample have it.
+const SAMPLED_MIN: usize = 16;
+/// A later segment can be the name or the token of one user, so it needs more keys than a user is likely to have.
+const KEYS_MIN: usize = 1000;
+/// A place in the names that has more different segments holds data, such as the names of users, however many keys one of them has.
+const SIBLINGS_MAX: usize = 32;
 const OPENING: &str = "(hidden ";
 const DIGITS: usize = 16;
 
@@ -28,14 +32,33 @@ pub fn parts(name: &[u8]) -> Option<(&[u8], &[u8])> {
 pub struct SharedPrefixes(HashSet<Vec<u8>>);
 
 impl SharedPrefixes {
-    /// Finds them among the names of different keys.
-    pub fn of<'n>(names: impl Iterator<Item = &'n [u8]>) -> SharedPrefixes {
-        let mut counts: HashMap<&[u8], usize> = HashMap::new();
-        for prefix in names.flat_map(plain_prefixes) {
-            *counts.entry(prefix).or_default() += 1;
+    /// Finds them in a sample of different keys, which was drawn from `population` keys.
+    #[must_use]
+    pub fn of(names: &[&[u8]], population: usize) -> SharedPrefixes {
+        let mut counts: HashMap<(&[u8], &[u8]), usize> = HashMap::new();
+        let mut children: HashMap<&[u8], HashSet<&[u8]>> = HashMap::new();
+        for name in names {
+            let mut parent: &[u8] = &[];
+            for prefix in plain_prefixes(name) {
+                *counts.entry((parent, prefix)).or_default() += 1;
+                children.entry(std::mem::replace(&mut parent, prefix)).or_default().insert(prefix);
+            }
+            children.entry(parent).or_default().insert(name);
         }
-        let shared = counts.into_iter().filter(|(_, count)| *count >= SHARED_BY_MIN);
-        SharedPrefixes(shared.map(|(prefix, _)| prefix.to_vec()).collect())
+        // A parent sorts before its children.
+        let mut candidates = Vec::from_iter(counts.into_iter().filter(|it| it.1 >= SAMPLED_MIN));
+        candidates.sort_unstable();
+        let mut shared = HashSet::new();
+        for ((parent, prefix), count) in candidates {
+            let is_large = count.saturating_mul(population) >= KEYS_MIN.saturating_mul(names.len());
+            let is_word = children.get(parent).is_some_and(|all| all.len() <= SIBLINGS_MAX);
+            let is_first = parent.iter().all(u8::is_ascii_punctuation);
+            let is_safe = if is_first { is_word || is_large } else { is_word && is_large };
+            if is_safe && (parent.is_empty() || shared.contains(parent)) {
+                shared.insert(prefix.to_vec());
+            }
+        }
+        SharedPrefixes(shared)
     }
 
     /// The longest of them that begins a name and is not all of it. It may be empty.
@@ -51,6 +74,29 @@ impl SharedPrefixes {
 mod tests {
     use super::*;
 
+    /// Each name stands for `weight` keys.
+    fn shared(names: &[String], weight: usize) -> SharedPrefixes {
+        let names: Vec<&[u8]> = names.iter().map(String::as_bytes).collect();
+        SharedPrefixes::of(&names, names.len() * weight)
+    }
+
+    #[test]
+    fn the_name_of_a_user_with_many_keys_stays_hidden() {
+        let letters = |number: u8| [b'g' + number / 10, b'g' + number % 10].map(char::from);
+        for (start, wanted) in [("cart:", "cart:"), ("/reset/", "/reset/")] {
+            let own = |count| (0..count).map(|at| format!("{start}carol:items:{at}"));
+            let others = (0..40).map(|at| format!("{start}{}:1", String::from_iter(letters(at))));
+            for names in [Vec::from_iter(own(900)), own(3000).chain(others).collect()] {
+                let name = format!("{start}carol:items:1");
+                assert_eq!(shared(&names, 1).longest_of(name.as_bytes()), wanted.as_bytes());
+            }
+        }
+        let carts = (0..40).flat_map(|user| {
+            (0..20).map(move |at| format!("{}:cart:{at}", String::from_iter(letters(user))))
+        });
+        assert_eq!(shared(&Vec::from_iter(carts), 1).longest_of(b"gg:cart:1"), b"");
+    }
+
     #[test]
     fn only_a_prefix_of_many_keys_is_shown_and_never_an_id() {
         let session = "session:0b6f3c1e-beef-4ace-face-1c2d3e4f5a6b:";
@@ -58,7 +104,7 @@ mod tests {
         for number in 0..50 {
             names.extend([format!("{session}{number}"), format!("app:user:{number}")]);
         }
-        let shared = SharedPrefixes::of(names.iter().map(String::as_bytes));
+        let shared = shared(&names, 100);
         for (name, prefix) in [
             (&*format!("{session}1"), "session:"),
             ("app:user:7", "app:user:"),

@@ -30,6 +30,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "panels/kept.js": SCRIPT,
     "panels/keys.js": SCRIPT,
     "panels/memory.js": SCRIPT,
+    "panels/metrics.js": SCRIPT,
     "panels/no_loss.js": SCRIPT,
     "panels/prefixes.js": SCRIPT,
     "panels/proxies.js": SCRIPT,

@@ -73,12 +73,13 @@ impl Site {
     /// waits for nothing, so a call that is `late` shows that the whole process has not run.
     pub fn tick(&self, late: Duration) {
         let late_ms = u64::try_from(late.as_millis()).unwrap_or(u64::MAX);
-        let (topology, now_ms) = (self.host.topology(), unix_time_ms());
+        let (topology, silence, now_ms) =
+            (self.host.topology(), self.host.silence(), unix_time_ms());
         self.host.update_timeline(&mut |timeline| {
             if late_ms >= STANDSTILL_MS_MIN {
                 timeline.add(Event::standstill("The process of node", late_ms), now_ms);
             }
-            timeline.observe(topology.clone(), now_ms);
+            timeline.observe(topology.clone(), &silence, now_ms);
         });
         self.pools.expire();
     }

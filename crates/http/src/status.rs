@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use larder_admin::keys::printable;
-use larder_admin::{Access, Address, Pool, Survey, Value};
+use larder_admin::{Access, Address, Pool, Survey, Value, replies};
 use larder_cluster::NodeId;
 use serde::Serialize;
 
@@ -21,6 +21,7 @@ pub(crate) use self::pools::Pools;
 use self::prefixes::Prefixes;
 use crate::access::Admitted;
 use crate::host::{Host, Proof, Viewer};
+use crate::timeline::copies;
 use crate::timeline::merging::{self, Merged};
 
 /// The page sends neither command, but shows what they would show only to a viewer who may.
@@ -79,9 +80,7 @@ pub(crate) fn read(host: &dyn Host, pools: &Pools, request: &Request) -> Option<
     let samples = others.iter().filter_map(|(id, answer)| Some((*id, answer.samples.as_ref()?)));
     let denied = QUESTIONS.iter().chain(&FURTHER_RIGHTS).filter(|words| !viewer.may_run(words));
     let pasts = || others.iter().map(|(id, answer)| (*id, details::info_reply(&answer.replies)));
-    let name = |id| Some(survey.layout.node(id)?.address.to_string());
-    let timelines = pasts().filter_map(|(id, text)| Some((name(id)?, text)));
-    let mut events = merging::merge(timelines, viewer.sight());
+    let mut events = timeline(&survey, &others, viewer);
     events.retain(|event| has_verdict || !event.is_of_cluster());
     let status = Status {
         time_ms: request.time_ms,
@@ -99,6 +98,23 @@ pub(crate) fn read(host: &dyn Host, pools: &Pools, request: &Request) -> Option<
     serde_json::to_string(&status).ok()
 }
 
+/// The events of all nodes. Those of a node that does not answer come from the copies on the others.
+fn timeline(
+    survey: &Survey,
+    answers: &BTreeMap<NodeId, Answer>,
+    viewer: &dyn Viewer,
+) -> Vec<Merged> {
+    let all = survey.layout.nodes.iter().map(|node| node.id);
+    let silent: Vec<NodeId> = all.filter(|id| !answers.contains_key(id)).collect();
+    let own = if silent.is_empty() { None } else { viewer.read(&copies::QUESTION) };
+    let held = answers.values().filter_map(|answer| answer.copies.as_ref()).chain(&own);
+    let told = answers.iter();
+    let told = told.map(|(id, it)| (*id, merging::events_in(details::info_reply(&it.replies))));
+    let lists = told.chain(copies::newest(held.map(replies::text), &silent));
+    let name = |id| Some(survey.layout.node(id)?.address.to_string());
+    merging::merge(lists.filter_map(|(id, events)| Some((id, name(id)?, events))), viewer.sight())
+}
+
 /// A node's replies to [`QUESTIONS`]; `None` for a command that was not sent or failed.
 type Replies = [Option<Value>; QUESTIONS.len()];
 
@@ -107,6 +123,8 @@ struct Answer {
     replies: Replies,
     /// The reply to [`prefixes::question`].
     samples: Option<Value>,
+    /// The reply of another node to [`copies::QUESTION`], while some node is silent.
+    copies: Option<Value>,
 }
 
 fn ask_self(survey: &Survey, viewer: &dyn Viewer) -> Answer {
@@ -114,7 +132,7 @@ fn ask_self(survey: &Survey, viewer: &dyn Viewer) -> Answer {
     let question = prefixes::question(survey, survey.seed, details::key_stats_reply(&replies));
     let samples = question
         .and_then(|words| viewer.read(&words.iter().map(String::as_str).collect::<Vec<_>>()));
-    Answer { replies, samples }
+    Answer { replies, samples, copies: None }
 }
 
 /// This node's address for other nodes, and the viewer's login there.
@@ -185,7 +203,11 @@ fn ask_others(pool: &mut Pool, survey: &Survey, viewer: &dyn Viewer) -> Vec<(Nod
             Some(question) => connection.pipeline(&[question])?.pop().filter(|it| !it.is_error()),
             None => None,
         };
-        Ok(Answer { replies, samples })
+        let copies = match nodes.len() + 1 < survey.layout.nodes.len() {
+            true => connection.pipeline(&[copies::QUESTION.to_vec()])?.pop(),
+            false => None,
+        };
+        Ok(Answer { replies, samples, copies })
     });
     let answers = nodes.iter().zip(answers);
     answers.filter_map(|((node, _), replies)| Some((node.id, replies.ok()?))).collect()

@@ -2,15 +2,18 @@
 //! restart. No event holds a password, a rule, an option's value, a tag, a pattern or the name of a key.
 
 mod changes;
+pub(crate) mod copies;
 pub(crate) mod merging;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use larder_admin::keys::printable;
 use larder_cluster::{NodeId, SlotSet};
 use serde::{Deserialize, Serialize};
 
-pub use self::changes::Topology;
+pub use self::changes::{Silence, Topology};
+pub use self::copies::COPY_OPTION;
+use self::copies::NodeEvents;
 use crate::lines;
 
 /// Begins the name of each line.
@@ -42,6 +45,9 @@ pub struct Event {
     /// The keys that it has removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     keys: Option<u64>,
+    /// The requests that were refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    requests: Option<u64>,
     repeats: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<Cause>,
@@ -76,6 +82,10 @@ pub enum Kind {
     Stop,
     /// Its process or one of its workers did not run for a while.
     Standstill,
+    /// CLIENT PAUSE held requests back.
+    Pause,
+    /// Writes got errors for a while.
+    Refusal,
     /// A database lost all its keys.
     Flush,
     /// CACHE.INVALIDATE deleted many keys.
@@ -101,6 +111,11 @@ pub struct Sight {
     pub users: bool,
     /// The addresses and names of clients.
     pub clients: bool,
+}
+
+impl Sight {
+    /// All names.
+    pub const ALL: Sight = Sight { users: true, clients: true };
 }
 
 impl Cause {
@@ -163,6 +178,21 @@ impl Event {
         Event { lasted_ms, ..Event::new(Kind::Standstill, text) }
     }
 
+    /// A CLIENT PAUSE that has just begun.
+    #[must_use]
+    pub fn pause(only_writes: bool, ms: u64) -> Event {
+        let (held, seconds) =
+            (if only_writes { "writes" } else { "all commands" }, ms as f64 / 1000.0);
+        Event::new(Kind::Pause, format!("CLIENT PAUSE held {held} for up to {seconds} s."))
+    }
+
+    /// Requests that have just got the error `code`. Those that follow each other become one event.
+    #[must_use]
+    pub fn refusal(code: &str, cause: &str, requests: u64) -> Event {
+        let text = format!("Requests got the error {code}, because {cause}.");
+        Event { requests: Some(requests), ..Event::new(Kind::Refusal, text) }
+    }
+
     /// The same event with its client.
     #[must_use]
     pub fn by(self, cause: Cause) -> Event {
@@ -179,17 +209,19 @@ impl Event {
         self
     }
 
-    /// Whether the same client has sent the same command as for an earlier event, and soon after it.
+    /// Whether the same client has sent the same command as for an earlier event, and soon after it, or whether a refusal lasts.
     fn goes_on(&self, earlier: &Event) -> bool {
         let is_same = |(a, b): (&Cause, &Cause)| a.program() == b.program();
         (&self.text, &self.subject) == (&earlier.text, &earlier.subject)
             && self.time_ms <= earlier.last_ms.saturating_add(REPEAT_MS)
-            && self.cause.as_ref().zip(earlier.cause.as_ref()).is_some_and(is_same)
+            && (self.kind == Kind::Refusal
+                || self.cause.as_ref().zip(earlier.cause.as_ref()).is_some_and(is_same))
     }
 
     fn absorb(&mut self, later: &Event) {
         self.last_ms = self.last_ms.max(later.last_ms);
         self.keys = self.keys.zip(later.keys).map(|(a, b)| a.saturating_add(b));
+        self.requests = self.requests.zip(later.requests).map(|(a, b)| a.saturating_add(b));
     }
 }
 
@@ -198,6 +230,11 @@ impl Event {
 pub struct Timeline {
     events: VecDeque<Event>,
     last: Option<Topology>,
+    /// The nodes whose failure it has recorded, and that are not back.
+    down: BTreeSet<NodeId>,
+    /// The events of other nodes, those that came last at the end.
+    copies: VecDeque<NodeEvents>,
+    revision: u64,
     /// It has changed since the server last stored it.
     pub is_unsaved: bool,
 }
@@ -207,6 +244,7 @@ impl Timeline {
     pub fn add(&mut self, mut event: Event, now_ms: u64) {
         (event.time_ms, event.last_ms) = (now_ms.saturating_sub(event.lasted_ms), now_ms);
         self.is_unsaved = true;
+        self.revision += u64::from(event.fact.is_none());
         match self.events.iter_mut().rev().find(|earlier| event.goes_on(earlier)) {
             Some(earlier) => {
                 earlier.absorb(&event);
@@ -228,6 +266,7 @@ impl Timeline {
 
     /// Puts the events of earlier runs, and the start of this one, before those that there are.
     pub fn restore(&mut self, text: &str, started_ms: u64) {
+        self.restore_copies(text);
         let own = std::mem::take(&mut self.events);
         lines::read(LINE, text).for_each(|event| self.push(event));
         let is_of_run =
@@ -253,8 +292,6 @@ impl Timeline {
 mod tests {
     use super::*;
 
-    const ALL: Sight = Sight { users: true, clients: true };
-
     #[test]
     fn a_flood_of_flushes_is_bounded_and_leaves_the_failover() {
         let mut timeline = Timeline::default();
@@ -268,10 +305,20 @@ mod tests {
     }
 
     #[test]
+    fn refusals_are_one_event_until_they_stop() {
+        let mut timeline = Timeline::default();
+        for now_ms in [0, 2000, 4000, 6000, 60_000] {
+            timeline.add(Event::refusal("OOM", "memory was full", 10), now_ms);
+        }
+        let periods = timeline.events.iter().map(|it| (it.time_ms, it.last_ms, it.requests));
+        assert_eq!(Vec::from_iter(periods), [(0, 6000, Some(40)), (60_000, 60_000, Some(10))]);
+    }
+
+    #[test]
     fn a_run_without_a_shutdown_is_reported_by_the_next_one() {
         let restart = |old: &Timeline| {
             let mut new = Timeline::default();
-            new.restore(&old.text(ALL), 1);
+            new.restore(&old.text(Sight::ALL), 1);
             new
         };
         let mut second = restart(&restart(&Timeline::default()));

@@ -4,6 +4,7 @@ pub mod history;
 mod readiness;
 mod reading;
 mod samples;
+mod sharing;
 mod viewer;
 
 use std::net::TcpListener;
@@ -17,7 +18,7 @@ use larder_cluster::layout::Address;
 use larder_cluster::replication::Stage;
 use larder_commands::Flags;
 use larder_commands::rules::Replay;
-use larder_http::timeline::Timeline;
+use larder_http::timeline::{Silence, Timeline};
 use larder_http::{Duty, Host, Login, Policy, Topology, Viewer};
 use larder_net::TlsConfig;
 
@@ -127,6 +128,11 @@ impl Host for HttpHost {
                 .link
                 .map(|link| (Address::new(&link.primary.host, link.primary.port), link.is_up())),
         }
+    }
+
+    fn silence(&self) -> Silence {
+        let (nodes, voters) = (self.0.cluster.silent_nodes(), self.0.cluster.voters());
+        Silence { nodes, has_majority: voters.reachable >= voters.quorum }
     }
 
     fn client_port(&self) -> u16 {

@@ -163,6 +163,7 @@ fn run(
         load_unless_ended(&server, &signalled, (&mut workers, &mut voter), supervisor)?;
     let mut bus = None;
     if has_loaded {
+        crate::http::history::skip_replay(&server);
         regions::begin(&*server)?;
         // Before `lifecycle::begin` ends the loading state: a node that answers PING must know its cluster.
         bus = server

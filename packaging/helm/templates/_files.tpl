@@ -70,7 +70,20 @@ storage-provider flash /tier
 {{- $rules := .Values.auth.rules -}}
 {{- $default := dict "rules" $rules "existingSecret" (include "larder.authSecret" .) -}}
 {{- if not (include "larder.hasPassword" .) }}{{ $default = dict "rules" (print $rules " nopass") }}{{ end -}}
-{{ merge (dict "default" $default) .Values.users | toYaml }}
+{{- $all := merge (dict "default" $default) .Values.users -}}
+{{- with include "larder.oncallSecret" . -}}
+{{- $lists := "+info +client|setname +client|list +acl|users +latency|latest +latency|histogram +slowlog|get +slowlog|len +keystats +keystats|masked" -}}
+{{- $cluster := "+cluster|info +cluster|nodes +cluster|shards +cluster|getslotmigrations +cluster|roster" -}}
+{{- $_ := dict "rules" (printf "on %s %s" $lists $cluster) "existingSecret" . | set $all "oncall" -}}
+{{- end -}}
+{{ toYaml $all }}
+{{- end }}
+
+{{/* The Secret of the built-in user oncall, or nothing. Release 0.7 masks no keys, so `apply` adds the user once all nodes are upgraded. */}}
+{{- define "larder.oncallSecret" -}}
+{{- if and (.Values.oncall).enabled (not (hasKey (default dict .Values.users) "oncall")) (not (regexMatch `^v?0\.7($|[^0-9])` (toString .Values.image.tag))) -}}
+{{- if (.Values.oncall).existingSecret }}{{ (.Values.oncall).existingSecret }}{{ else if not .Values.nodes.existingSecret }}{{ include "larder.name" . }}-oncall{{ end -}}
+{{- end -}}
 {{- end }}
 
 {{/* The file of `larder cluster apply`, as YAML. */}}

@@ -1,10 +1,14 @@
 {{- /* A generated value is looked up at each upgrade. The Secrets outlive the release, as the volumes that depend on them do. */}}
-{{- if and (include "larder.hasPassword" .) (not .Values.auth.existingSecret) }}
-{{- if not (lookup "v1" "Secret" .Release.Namespace (include "larder.authSecret" .)) }}
+{{- $logins := list }}
+{{- if and (include "larder.hasPassword" .) (not .Values.auth.existingSecret) }}{{ $logins = include "larder.authSecret" . | append $logins }}{{ end }}
+{{- if not (.Values.oncall).existingSecret }}{{ $logins = include "larder.oncallSecret" . | append $logins }}{{ end }}
+{{- range compact $logins }}
+{{- if not (lookup "v1" "Secret" $.Release.Namespace .) }}
+---
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ include "larder.authSecret" . }}
+  name: {{ . }}
   {{- include "larder.metadata" (list $ "") | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep

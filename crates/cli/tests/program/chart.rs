@@ -86,3 +86,15 @@ fn it_has_the_alerts() {
     let alerts = include_str!("../../../../packaging/monitoring/alerts.yml");
     assert_current("alerts.yml", "packaging/monitoring/alerts.yml", alerts);
 }
+
+#[test]
+fn its_login_for_on_call_staff_has_the_rules_of_a_profile() {
+    let users = include_str!("../../../../packaging/recommended/system-users.acl");
+    let template = include_str!("../../../../packaging/helm/templates/_files.tpl");
+    let part = |name: &str| {
+        let (_, rest) = template.split_once(&format!("${name} := \"")).unwrap();
+        rest.split_once('"').unwrap().0
+    };
+    let line = format!("user oncall ONCALL_PASSWORD on {} {}", part("lists"), part("cluster"));
+    assert!(users.lines().any(|it| it == line), "{line}");
+}

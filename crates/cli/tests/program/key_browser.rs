@@ -28,6 +28,44 @@ fn search(web: &Web, login: &str, query: &str) -> (Vec<String>, usize) {
 }
 
 #[test]
+fn the_fields_of_a_hash_show_their_ttls() {
+    let web = Web::start(&[]);
+    web.server.ask("HSET hash lasting 1 brief 2");
+    web.server.ask("ACL SETUSER old on >pass ~* +info +type +hscan");
+    let key = |login| read(&web, login, "/api/key?name=hash");
+    assert_eq!(key(":")["field_ttls_ms"], json!([]));
+    web.server.ask("HEXPIRE hash 1000 FIELDS 1 brief");
+    let shown = key(":");
+    for at in 0..2 {
+        let wanted = if shown["rows"][at][0] == "brief" { 1..=1_000_000 } else { -1..=-1 };
+        assert!(wanted.contains(&shown["field_ttls_ms"][at].as_i64().unwrap()), "{shown}");
+    }
+    assert_eq!(key("old:pass")["rows"], shown["rows"]);
+}
+
+#[test]
+fn a_name_of_any_length_can_be_opened() {
+    let web = Web::start(&[]);
+    let names = [5000, 5001, 100_000].map(|length| "n".repeat(length));
+    web.server.connect().pipeline((0..3000).map(|number| format!("SET other:{number} x")));
+    names.iter().for_each(|name| drop(web.server.ask(["SET", name, &name.len().to_string()])));
+    let open = |key: &Value| {
+        let [name, locator] = ["name", "locator"].map(|field| key[field].as_str().unwrap());
+        read(&web, ":", &format!("/api/key?name={name}&locator={locator}"))["text"].to_string()
+    };
+    let (mut values, mut cursor) = (Vec::new(), json!("0-0"));
+    while let Some(from) = cursor.as_str() {
+        let mut page = read(&web, ":", &format!("/api/keys?text=nnn&cursor={from}"));
+        values.extend(page["keys"].as_array().unwrap().iter().map(open));
+        cursor = page["cursor"].take();
+    }
+    values.sort();
+    assert_eq!(values, [r#""100000""#, r#""5000""#, r#""5001""#]);
+    let pasted = read(&web, ":", &format!("/api/keys?text={}", names[0]));
+    assert_eq!(pasted["keys"][0], json!({"name": names[0], "locator": null, "is_exact": true}));
+}
+
+#[test]
 fn each_type_shows_the_first_part_of_its_value() {
     let web = Web::start(&[]);
     let mut client = web.server.connect();

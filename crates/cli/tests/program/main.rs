@@ -43,6 +43,7 @@ mod http;
 mod idle_aof;
 mod import;
 mod in_sync;
+mod incidents;
 mod init;
 mod invalidation;
 mod io_uring;

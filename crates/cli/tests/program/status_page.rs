@@ -83,6 +83,25 @@ fn a_user_sees_no_key_name_that_the_permissions_hide() {
 }
 
 #[test]
+fn slow_commands_name_their_clients_only_to_a_user_who_may_list_clients() {
+    let web = Web::start(&["--slowlog-log-slower-than", "0"]);
+    let mut client = web.server.connect();
+    client.pipeline(["ACL SETUSER viewer on >pass +info +slowlog|get", "CLIENT SETNAME shop"]);
+    let mut viewer = web.server.connect();
+    viewer.ask("AUTH viewer pass");
+    let names = |text: String| ["shop", "127.0.0.1"].map(|name| text.contains(name));
+    let on_page = || {
+        let page = status(&web, "viewer:pass");
+        names(page["details"].as_object().unwrap().values().next().unwrap()["slow"].to_string())
+    };
+    assert_eq!(on_page(), [false; 2]);
+    client.ask("CONFIG SET acl-filter-listings yes");
+    assert_eq!(names(viewer.ask("SLOWLOG GET").text()), [false; 2]);
+    client.ask("ACL SETUSER viewer +client|list");
+    assert_eq!([on_page(), names(viewer.ask("SLOWLOG GET").text())], [[true; 2]; 2]);
+}
+
+#[test]
 fn the_rule_for_masks_shows_shared_prefixes_and_keyed_digests_on_every_port() {
     let masks_of = |web: &Web| {
         let mut client = logged_in(web);

@@ -62,6 +62,12 @@ impl Core {
         })
     }
 
+    /// The members that do not answer, each with whether a majority agrees.
+    pub fn silent_nodes(&self) -> impl Iterator<Item = (NodeId, bool)> {
+        let silent = self.members.all().filter(|node| !node.is_ok() && !node.handshake);
+        silent.map(|node| (node.id, node.is_failed()))
+    }
+
     /// `None` unless this node is a replica.
     #[must_use]
     pub fn primary_status(&self) -> Option<PrimaryStatus> {

@@ -13,7 +13,7 @@ import { facts, value } from "./value.js";
 const PAGE_KEYS = 50;
 const ROUNDS_MAX = 10;
 const SEARCH_PARAMETERS = ["db", "text", "prefix", "beside", "cursor"];
-const KEY_PARAMETERS = ["db", "key", "from", "full"];
+const KEY_PARAMETERS = ["db", "key", "locator", "from", "full"];
 
 /** @type {(FoundKeys & { id: string, isBusy: boolean, error: unknown }) | null} */
 let search = null;
@@ -25,6 +25,14 @@ const earlierPages = new Map();
 /** @param {string[]} names */
 function pick(names) {
   return Object.fromEntries(Object.entries(place()).filter(([name]) => names.includes(name)));
+}
+
+/**
+ * The locator of a name that is cut short begins with a digest of the whole.
+ * @param {{ name: string, locator?: string | null }} key
+ */
+function identity({ name, locator }) {
+  return `${locator?.split("-")[0] ?? ""} ${name}`;
 }
 
 /** @type {Panel} */
@@ -95,8 +103,8 @@ async function find(wanted, redraw) {
       /** @type {FoundKeys} */
       const { keys, missing, cursor } = await ask("api/keys", { ...wanted, cursor: own.cursor });
       // A scan may return a key twice.
-      const known = new Set(own.keys.map((key) => key.name));
-      own.keys.push(...keys.filter((key) => !known.has(key.name)));
+      const known = new Set(own.keys.map(identity));
+      own.keys.push(...keys.filter((key) => !known.has(identity(key))));
       own.keys.sort((a, b) => Number(b.is_exact) - Number(a.is_exact) || a.name.localeCompare(b.name, "en", { numeric: true }));
       own.missing.push(...missing);
       own.cursor = cursor;
@@ -157,9 +165,10 @@ function found() {
   if (!search) return null;
   const { keys, missing, cursor, isBusy, error } = search;
   const wanted = pick(SEARCH_PARAMETERS);
-  const rows = keys.map(({ name, is_cut }) => {
-    const attributes = { href: addressOf({ ...wanted, key: name }), "aria-current": String(name === place().key) };
-    return html("li", {}, is_cut ? nameOfKey(`${name}…`) : html("a", attributes, nameOfKey(name)));
+  const rows = keys.map(({ name, locator }) => {
+    const isOpen = name === place().key && locator === (place().locator ?? null);
+    const attributes = { href: addressOf({ ...wanted, key: name, locator }), "aria-current": String(isOpen) };
+    return html("li", {}, html("a", attributes, nameOfKey(locator ? `${name}…` : name)));
   });
   const isAll = cursor === null && wanted.cursor === undefined;
   const count = `${format.plural(keys.length, "key")} that you may read${isAll ? "" : " on this page"}.`;
@@ -182,15 +191,15 @@ function found() {
 }
 
 function details() {
-  const { key: name, db } = place();
+  const { key: name, db, locator } = place();
   if (!opened || name === undefined) return null;
   const { key, readAt, error } = opened;
-  const title = html("h3", {}, nameOfKey(name), Number(db) > 0 && html("span", { class: "tag" }, `db ${db}`));
+  const title = html("h3", {}, nameOfKey(locator ? `${name}…` : name), Number(db) > 0 && html("span", { class: "tag" }, `db ${db}`));
   /** @type {Child} */
   let content = error ? problem(error) : empty("Reading…");
-  if (key) content = key.kind === "none" ? empty("This key does not exist.") : [facts(key, readAt), value(key)];
+  if (key) content = key.kind === "none" ? empty("This key does not exist.") : [facts(key, readAt), value(key, readAt)];
   const action = (/** @type {string} */ label, /** @type {Record<string, string>} */ data) => html("button", { type: "button", ...data }, label);
   const isWhole = key?.text && !key.is_partial && (typeof key.text === "string" || !key.text.is_cut);
-  const actions = [action("Read again", { "data-again": "" }), action("Copy name", { "data-copy": "name" }), isWhole ? action("Copy value", { "data-copy": "value" }) : null];
+  const actions = [action("Read again", { "data-again": "" }), locator ? null : action("Copy name", { "data-copy": "name" }), isWhole ? action("Copy value", { "data-copy": "value" }) : null];
   return html("div", { class: "key" }, title, html("p", { class: "actions" }, actions), content, key && note(`As of ${format.time(readAt)}.`));
 }

@@ -39,7 +39,7 @@ const FIGURES = [
 /** The time between two samples. Points that are further apart are not joined by a line. */
 const STEP_MS = 2000;
 /** The events that get a line in the charts. */
-const MARKED = ["failover", "flush", "invalidation", "standstill"];
+const MARKED = ["failover", "flush", "invalidation", "standstill", "pause", "refusal"];
 
 /** @type {number | null} The moment that the pointer or the arrow keys have chosen. All charts then show it. */
 let chosen = null;

@@ -22,10 +22,10 @@ export const slowCommands = {
   render({ status }) {
     if (status.denied.includes("SLOWLOG GET")) return empty("This list needs the permission to run SLOWLOG GET. Add the rule +slowlog|get.");
     const rows = chosen(status).map(({ time_s, last_s, micros, words, address, client, client_name, count }) => {
-      const sender = html("span", { class: "client" }, client_name && [html("code", {}, client_name), " at "], client);
+      const sender = client !== null && [", from ", html("span", { class: "client" }, client_name && [html("code", {}, client_name), " at "], client)];
       const last = last_s !== time_s && `, last run at ${format.time(last_s * 1000)}`;
       return [
-        [command(words), html("small", {}, `${format.time(time_s * 1000)} on ${address}, from `, sender, last)],
+        [command(words), html("small", {}, `${format.time(time_s * 1000)} on ${address}`, sender, last)],
         format.count(count),
         format.micros(micros),
       ];

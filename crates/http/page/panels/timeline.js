@@ -7,7 +7,10 @@ import { noteOnMissing } from "../shards.js";
 /** @import { Panel, TimelineEvent } from "../types" */
 
 /** @type {Record<string, string | undefined>} */
-const LABELS = { failover: "Failover", move: "Slots moved", crash: "Restart", standstill: "Standstill", flush: "Flush", invalidation: "Mass invalidation" };
+const LABELS = {
+  failover: "Failover", move: "Slots moved", crash: "Restart", standstill: "Standstill", pause: "Pause", refusal: "Refused writes", flush: "Flush",
+  invalidation: "Mass invalidation",
+};
 /** The charts reach back so far. */
 const CHARTED_MS = 60 * 60_000;
 
@@ -32,14 +35,15 @@ export const timeline = {
     return [
       items.length > 0 ? html("div", { class: "room" }, html("ol", { class: "events", tabindex: 0, "aria-label": "Events, newest first" }, items)) : empty("No event is recorded."),
       !status.has_verdict && note("Failovers and failures need the permission to run CLUSTER NODES."),
-      noteOnMissing(status, "events", (details) => details.has_past),
+      noteOnMissing(status, "latest events", (details) => details.has_past, "may be"),
     ];
   },
 };
 
 /** @param {TimelineEvent} event */
-function extent({ keys, nodes, cause, repeats, last_ms }) {
+function extent({ keys, requests, nodes, cause, repeats, last_ms }) {
   const where = `on ${format.some(nodes)}`;
+  if (requests !== undefined) return ` That hit ${format.plural(requests, "request")} ${where} until ${format.time(last_ms)}.`;
   const sentence = keys === undefined ? cause && ` Recorded ${where}.` : ` It removed ${format.plural(keys, "key")} ${where}.`;
   return [sentence ?? null, repeats > 0 && ` It ran ${repeats + 1} times until ${format.time(last_ms)}.`];
 }

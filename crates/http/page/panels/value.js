@@ -40,14 +40,16 @@ function lifetime(ttl, readAt) {
 
 /**
  * @param {KeyValue} key
+ * @param {number} readAt
  * @returns {Child}
  */
-export function value(key) {
-  const { text, columns, rows, is_partial, next, notice, entry } = key;
+export function value(key, readAt) {
+  const { text, rows, field_ttls_ms: ttls, is_partial, next, notice, entry } = key;
   if (notice) return html("p", { class: "problem" }, notice);
   if (entry?.absence) return html("p", {}, entry.absence);
   const cells = (text === null ? rows.flat() : [text]).filter((cell) => typeof cell !== "string");
-  const shownRows = rows.map((row) => row.map((cell) => html("code", {}, textOf(cell))));
+  const columns = ttls.length > 0 ? [...key.columns, "TTL"] : key.columns;
+  const shownRows = rows.map((row, at) => [...row.map((cell) => html("code", {}, textOf(cell))), ...(at < ttls.length ? [lifetime(ttls[at], readAt)] : [])]);
   if (text !== null && !shownTexts.has(key)) shownTexts.set(key, isJson(key, text) ? indented(textOf(text)) : textOf(text));
   const content = text === null ? table(columns.map((title) => [title, "cell"]), shownRows) : html("pre", {}, html("code", {}, shownTexts.get(key) ?? ""));
   const here = place();

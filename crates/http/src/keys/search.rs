@@ -3,8 +3,11 @@
 use larder_admin::keys::belongs_to;
 use larder_base::glob;
 
-use super::{NAME_BYTES_MAX, Problem};
+use super::Problem;
 use crate::query;
+
+/// A longer text might not fit into a URL.
+const TEXT_BYTES_MAX: usize = 16 << 10;
 
 /// One of the parameters `text`, `prefix` and `pattern`.
 pub struct Search {
@@ -27,15 +30,15 @@ impl Search {
     pub fn of(query: &str) -> Result<Search, Problem> {
         let [text, prefix, pattern] =
             ["text", "prefix", "pattern"].map(|name| query::parameter(query, name));
-        if [&text, &prefix, &pattern].into_iter().flatten().any(|it| it.len() > NAME_BYTES_MAX) {
-            return Err(Problem::Request(format!("A search has at most {NAME_BYTES_MAX} bytes.")));
+        if [&text, &prefix, &pattern].into_iter().flatten().any(|it| it.len() > TEXT_BYTES_MAX) {
+            return Err(Problem::Request(format!("A search has at most {TEXT_BYTES_MAX} bytes.")));
         }
         Ok(match (text, prefix) {
             (Some(text), _) if !text.is_empty() => Search::of_text(&text),
             (_, Some(prefix)) => {
                 let beside = query::parameter(query, "beside").unwrap_or_default();
                 let start = prefix.split(['*', '\\']).next().unwrap_or_default();
-                let glob = [&*with_stars_only(start.as_bytes()), b"*"].concat();
+                let glob = starting_with(start.as_bytes());
                 let filter = Filter::Row(prefix, beside.lines().map(str::to_owned).collect());
                 Search { glob, names: Vec::new(), filter }
             }
@@ -69,6 +72,11 @@ impl Search {
         };
         is_selected && !self.names.iter().any(|known| known == name)
     }
+}
+
+/// A pattern that matches all names with this start, and perhaps others.
+pub fn starting_with(start: &[u8]) -> Vec<u8> {
+    [&*with_stars_only(start), b"*"].concat()
 }
 
 fn with_stars_only(text: &[u8]) -> Vec<u8> {

@@ -1,5 +1,7 @@
 //! Reads a key's type, TTL and length, and a part of its value, in one atomic step. Earlier commands only choose what that step asks for.
 
+use std::collections::HashMap;
+
 use larder_admin::Value;
 use larder_admin::keys::printable;
 use larder_admin::replies::{items, text};
@@ -48,6 +50,8 @@ pub struct Key {
     entry: Option<Entry>,
     columns: &'static [&'static str],
     rows: Vec<Vec<Cell>>,
+    /// For each row of a hash, the TTL of its field as for a key. It is empty if no field is known to have one.
+    field_ttls_ms: Vec<Option<i64>>,
     /// The value has more than is shown.
     is_partial: bool,
     /// Where its next page begins.
@@ -77,6 +81,8 @@ struct Plan {
     /// The position of its first byte or element, and the number of elements.
     first: u64,
     rows: u64,
+    /// The fields of a hash whose TTLs are asked for.
+    fields: Vec<Vec<u8>>,
 }
 
 /// The type of a key.
@@ -97,16 +103,22 @@ pub fn read(link: &mut Link<'_>, name: &[u8], part: &Part) -> Result<Key, Proble
         let bytes = usage(link);
         let plan = Plan::of(link, (name, &expected), (bytes, string_bytes), part);
         let mut commands: Vec<Vec<&[u8]>> = vec![vec![b"TYPE", name], vec![b"PTTL", name]];
-        if let Ok(Plan { length, words, .. }) = &plan {
+        let field_count = plan.as_ref().map_or(0, |plan| plan.fields.len()).to_string();
+        if let Ok(Plan { length, words, fields, .. }) = &plan {
             let mut read: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
             read.insert(1, name);
             commands.push(read);
             commands.extend(length.map(|length| vec![length.as_bytes(), name]));
+            if !fields.is_empty() {
+                let head: [&[u8]; 4] = [b"HPTTL", name, b"FIELDS", field_count.as_bytes()];
+                commands.push(head.into_iter().chain(fields.iter().map(Vec::as_slice)).collect());
+            }
         }
         let commands: Vec<&[&[u8]]> = commands.iter().map(Vec::as_slice).collect();
         let mut replies = link.inspect(&commands)?.into_iter();
         let mut next = || replies.next().unwrap_or(Ok(Value::Integer(-1)));
         let (found, ttl, value, length) = (next()?, next(), next(), next());
+        let field_ttls = next();
         let found = printable(text(&found).as_bytes());
         if std::mem::replace(&mut expected, found) != expected {
             continue;
@@ -120,7 +132,10 @@ pub fn read(link: &mut Link<'_>, name: &[u8], part: &Part) -> Result<Key, Proble
             ..Key::default()
         };
         match plan.and_then(|plan| Ok((plan, value?))) {
-            Ok((plan, value)) => key.show(&plan, &value, part),
+            Ok((plan, value)) => {
+                key.show(&plan, &value, part);
+                key.show_field_ttls(&plan, &value, field_ttls.as_ref().map_or(&[], items));
+            }
             Err(Problem::Request(reason) | Problem::Permission(reason) | Problem::Node(reason)) => {
                 key.notice = Some(reason);
             }
@@ -190,8 +205,27 @@ impl Plan {
             _ => return Err(Problem::Request("The page cannot show values of this type.".into())),
         };
         let length = length.filter(|_| kind != JSON || elements.is_some());
-        Ok(Plan { length, words: words.iter().map(|&it| it.to_owned()).collect(), first, rows })
+        let fields = if kind == "hash" { fields_of_page(link, name, words) } else { Vec::new() };
+        let words = words.iter().map(|&it| it.to_owned()).collect();
+        Ok(Plan { length, words, first, rows, fields })
     }
+}
+
+/// HPTTL needs the names of the fields, so the page of a hash is read once in advance.
+fn fields_of_page(link: &mut Link<'_>, name: &[u8], words: &[&str]) -> Vec<Vec<u8>> {
+    if !link.may_run(&["HPTTL", &String::from_utf8_lossy(name), "FIELDS", "1", ""]) {
+        return Vec::new();
+    }
+    let mut read: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+    read.insert(1, name);
+    let reply = link.inspect(&[&[b"TYPE", name], &read]).ok().and_then(|mut all| all.pop()?.ok());
+    reply.iter().flat_map(scanned_fields).map(<[u8]>::to_vec).collect()
+}
+
+/// The fields in a reply to HSCAN.
+fn scanned_fields(reply: &Value) -> impl Iterator<Item = &[u8]> {
+    let pairs = items(reply).get(1).map_or(&[][..], items);
+    pairs.iter().step_by(2).filter_map(Value::as_bytes)
 }
 
 /// Servers send an element only whole, so their mean size decides how many are asked for.
@@ -233,6 +267,16 @@ impl Key {
         self.rows = flat.chunks_exact(columns.len()).map(row).collect();
         self.is_partial = Some(self.rows.len() as u64) < self.length;
         (self.columns, self.next) = (columns, next);
+    }
+
+    /// A field that has come since the plan has an unknown TTL.
+    fn show_field_ttls(&mut self, plan: &Plan, page: &Value, ttls: &[Value]) {
+        if ttls.iter().any(|ttl| ttl.as_integer() >= Some(0)) {
+            let known: HashMap<&[u8], &Value> =
+                plan.fields.iter().map(Vec::as_slice).zip(ttls).collect();
+            self.field_ttls_ms =
+                scanned_fields(page).map(|field| known.get(field)?.as_integer()).collect();
+        }
     }
 
     fn show_string(&mut self, plan: &Plan, bytes: &[u8], part: &Part) {

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::Replies;
 use crate::clients::{self, BusyClient};
 use crate::host::{Host, Viewer};
-use crate::{history, lines, timeline};
+use crate::{CLIENT_NAME, history, lines, timeline};
 
 /// The commands that each node is asked. Every field of the first six sections of INFO reaches the page, in `Details::fields`.
 pub const QUESTIONS: [&[&str]; 3] = [
@@ -112,7 +112,8 @@ struct SlowCommand {
     last_s: i64,
     /// `None` stands for arguments that the viewer may not see.
     words: Vec<Option<String>>,
-    client: String,
+    /// `None` unless the viewer may list clients.
+    client: Option<String>,
     client_name: String,
 }
 
@@ -221,14 +222,16 @@ fn slow_command(entry: &slow_log::Entry<'_>, viewer: &dyn Viewer) -> SlowCommand
     let mut words: Vec<_> =
         shown.map(|(word, is_visible)| is_visible.then(|| printable(word))).collect();
     words.dedup_by(|a, b| a.is_none() && b.is_none());
+    // The page leaves its own commands out by their name.
+    let is_named = viewer.sight().clients || entry.client_name == CLIENT_NAME.as_bytes();
     SlowCommand {
         time_s: entry.time_s,
         micros: entry.micros,
         count: entry.count,
         last_s: entry.last_s,
         words,
-        client: printable(entry.client),
-        client_name: printable(entry.client_name),
+        client: viewer.sight().clients.then(|| printable(entry.client)),
+        client_name: if is_named { printable(entry.client_name) } else { String::new() },
     }
 }
 

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use larder_base::Slot;
-use larder_cluster::SlotSet;
 use larder_cluster::layout::{Address, ranges_text};
 use larder_cluster::routing::{ClusterState, RoutingNode, RoutingTable};
+use larder_cluster::{NodeId, SlotSet};
 
 use super::{Event, Kind, Timeline};
 
 /// Moves between the same nodes are one event while they follow each other within this time.
 const SAME_MOVE_MS: u64 = 60_000;
+const HEALTH: &str = "health";
 
 /// The roles of the nodes and the owners of the slots, at one moment.
 #[derive(Clone, Debug)]
@@ -27,19 +28,38 @@ pub enum Topology {
     },
 }
 
+/// The nodes that do not answer this one. The routing table lacks those that are only suspected, and counts loading ones as failed.
+#[derive(Default)]
+pub struct Silence {
+    /// Each with whether a majority agrees that it has failed.
+    pub nodes: Vec<(NodeId, bool)>,
+    /// This node reaches a majority, which will soon decide on a suspected node.
+    pub has_majority: bool,
+}
+
+/// The aspect of the events in which a node fails and comes back.
+pub(super) fn health_of(node: NodeId) -> String {
+    format!("{HEALTH} {node}")
+}
+
 impl Timeline {
     /// Records what has changed since the last observation.
-    pub(crate) fn observe(&mut self, topology: Topology, now_ms: u64) {
+    pub(crate) fn observe(&mut self, topology: Topology, silence: &Silence, now_ms: u64) {
         let last = self.last.replace(topology.clone());
         let mut changes = Changes { timeline: self, now_ms };
         match (last, topology) {
-            (None, _) => {}
             // The table of a node that has not read nodes.conf yet is empty.
-            (Some(Topology::Cluster(old)), Topology::Cluster(new)) => {
-                if !Arc::ptr_eq(&old, &new) && !old.nodes.is_empty() {
+            (Some(Topology::Cluster(old)), Topology::Cluster(new)) if !old.nodes.is_empty() => {
+                changes.compare_health(&old, &new, silence);
+                if !Arc::ptr_eq(&old, &new) {
                     changes.compare_tables(&old, &new);
                 }
             }
+            (_, Topology::Cluster(new)) => {
+                let failed = new.nodes.iter().filter(|node| node.is_failed);
+                self.down = failed.map(|node| node.id).collect();
+            }
+            (None, _) => {}
             (
                 Some(Topology::Standalone { primary: old, replicas: before }),
                 Topology::Standalone { primary: new, replicas: after },
@@ -94,16 +114,36 @@ impl Changes<'_> {
         self.add(kind, format!("Node {{node}} {what}."));
     }
 
+    /// Without a majority no node is ever declared as failed, so this node's own suspicion counts then.
+    fn compare_health(&mut self, old: &RoutingTable, new: &RoutingTable, silence: &Silence) {
+        self.timeline.down.retain(|id| new.node(*id).is_some());
+        for node in &new.nodes {
+            let is_agreed = silence.nodes.iter().find(|it| it.0 == node.id).map(|it| it.1);
+            match (self.timeline.down.contains(&node.id), is_agreed) {
+                (true, None) if !node.is_failed => {
+                    self.timeline.down.remove(&node.id);
+                    self.add_of_node(Kind::Recovery, node, HEALTH, "is back");
+                }
+                (false, Some(is_agreed)) if is_agreed || !silence.has_majority => {
+                    self.timeline.down.insert(node.id);
+                    let text = match is_agreed {
+                        true => format!("Node {} failed.", name(node)),
+                        false => format!("Node {} stopped answering {{node}}.", name(node)),
+                    };
+                    // A node that joins later learns of old failures.
+                    if old.node(node.id).is_some() {
+                        self.add_fact(Kind::Failure, text, [HEALTH, node.id.as_str(), "failed"]);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
     /// Changes that fall into one observation are recorded in the order in which they cause each other.
     fn compare_tables(&mut self, old: &RoutingTable, new: &RoutingTable) {
-        for node in &new.nodes {
-            let (kind, aspect, what) = match old.node(node.id).map(|before| before.is_failed) {
-                None => (Kind::Change, "member", "joined the cluster"),
-                Some(false) if node.is_failed => (Kind::Failure, "health", "failed"),
-                Some(true) if !node.is_failed => (Kind::Recovery, "health", "is back"),
-                Some(_) => continue,
-            };
-            self.add_of_node(kind, node, aspect, what);
+        for node in new.nodes.iter().filter(|node| old.node(node.id).is_none()) {
+            self.add_of_node(Kind::Change, node, "member", "joined the cluster");
         }
         if old.state == ClusterState::Ok && new.state != ClusterState::Ok {
             let text = "Node {node} sees the cluster as down.".to_owned();
@@ -197,7 +237,7 @@ mod tests {
         };
         let mut timeline = Timeline::default();
         for link in [None, None, Some(false), Some(true), Some(true), Some(false), None] {
-            timeline.observe(replica_of(link), 0);
+            timeline.observe(replica_of(link), &Silence::default(), 0);
         }
         let kinds: Vec<Kind> = timeline.events.iter().map(|event| event.kind).collect();
         assert_eq!(kinds, [Kind::Failover, Kind::Recovery, Kind::Failure, Kind::Failover]);

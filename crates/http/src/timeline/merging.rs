@@ -3,12 +3,14 @@
 //! Each node records a change of the cluster when it learns of it, which is much later after a restart. So a record is matched with the
 //! last change of the same aspect, and not by its time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use larder_base::sort::CompactSort;
+use larder_cluster::NodeId;
 use serde::Serialize;
 
-use super::{Event, LINE, Sight};
+use super::changes::health_of;
+use super::{Event, Kind, LINE, Sight};
 use crate::lines;
 
 const SHOWN_MAX: usize = 400;
@@ -29,16 +31,34 @@ impl Merged {
     }
 }
 
-/// The events in the INFO of some nodes, the newest first. Each text comes with its node's name.
-pub fn merge<'t>(texts: impl Iterator<Item = (String, &'t str)>, sight: Sight) -> Vec<Merged> {
-    let mut records: Vec<(Event, String)> = Vec::new();
-    for (node, text) in texts {
-        records
-            .extend(lines::read(LINE, text).map(|it: Event| (it.seen_with(sight), node.clone())));
+/// The events in a node's INFO.
+pub fn events_in(text: &str) -> Vec<Event> {
+    lines::read(LINE, text).collect()
+}
+
+/// The events of some nodes, the newest first. Each list comes with its node's ID and name.
+pub fn merge(
+    lists: impl Iterator<Item = (NodeId, String, Vec<Event>)>,
+    sight: Sight,
+) -> Vec<Merged> {
+    let mut records: Vec<(Event, NodeId, String)> = Vec::new();
+    for (id, node, events) in lists {
+        records.extend(events.into_iter().map(|it| (it.seen_with(sight), id, node.clone())));
     }
-    records.compact_sort_by_key(|(event, _)| event.time_ms);
+    records.compact_sort_by_key(|(event, ..)| event.time_ms);
     let (mut all, mut last_of) = (Vec::<Merged>::new(), BTreeMap::new());
-    for (event, node) in records {
+    let mut stopped = BTreeSet::new();
+    for (event, id, node) in records {
+        match (event.kind, &event.fact) {
+            (Kind::Stop, _) => _ = stopped.insert(health_of(id)),
+            (Kind::Start | Kind::Crash, _) => _ = stopped.remove(&health_of(id)),
+            // The other nodes cannot tell a shutdown from a failure.
+            (Kind::Failure, Some((aspect, _))) if stopped.contains(aspect) => {
+                last_of.remove(&(aspect.clone(), None));
+                continue;
+            }
+            _ => {}
+        }
         let aspect = event.fact.as_ref().map_or(&event.text, |(aspect, _)| aspect);
         let last = last_of.entry((aspect.clone(), event.subject.clone())).or_insert(usize::MAX);
         let is_same = |known: &&mut Merged| match &event.fact {
@@ -67,10 +87,14 @@ fn with_names(mut merged: Merged) -> Merged {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Cause, Kind, Timeline};
+    use super::super::{Cause, Timeline};
     use super::*;
 
-    const ALL: Sight = Sight { users: true, clients: true };
+    const ALL: Sight = Sight::ALL;
+
+    fn id(number: usize) -> NodeId {
+        NodeId::parse(format!("{number:040x}").as_bytes()).unwrap()
+    }
 
     fn merged(nodes: &[&[(u64, Event)]], sight: Sight) -> Vec<Merged> {
         let text = |events: &&[(u64, Event)]| {
@@ -78,8 +102,22 @@ mod tests {
             events.iter().for_each(|(time, event)| timeline.add(event.clone(), *time));
             timeline.text(ALL)
         };
-        let texts: Vec<String> = nodes.iter().map(text).collect();
-        merge(texts.iter().enumerate().map(|(at, text)| (at.to_string(), &**text)), sight)
+        let texts = nodes.iter().map(text).enumerate();
+        merge(texts.map(|(at, text)| (id(at), at.to_string(), events_in(&text))), sight)
+    }
+
+    #[test]
+    fn a_shutdown_is_no_failure_but_a_later_crash_is() {
+        let health = |kind, state: &str| Event {
+            fact: Some((health_of(id(0)), state.to_owned())),
+            ..Event::new(kind, state.to_owned())
+        };
+        let own = [(10, Kind::Stop), (20, Kind::Start)]
+            .map(|(time, kind)| (time, Event::new(kind, format!("{kind:?}"))));
+        let (failed, back) = (health(Kind::Failure, "failed"), health(Kind::Recovery, "is back"));
+        let all = merged(&[&own, &[(11, failed.clone()), (21, back), (30, failed)]], ALL);
+        let kinds: Vec<Kind> = all.iter().rev().map(|it| it.event.kind).collect();
+        assert_eq!(kinds, [Kind::Stop, Kind::Start, Kind::Recovery, Kind::Failure]);
     }
 
     #[test]

@@ -123,6 +123,11 @@ impl Cluster {
         self.core.lock().as_ref().and_then(|core| core.contact(node)).unwrap_or_default()
     }
 
+    /// The nodes that do not answer, each with whether a majority agrees.
+    pub fn silent_nodes(&self) -> Vec<(NodeId, bool)> {
+        self.core.lock().as_ref().map(|core| core.silent_nodes().collect()).unwrap_or_default()
+    }
+
     /// Whether Sentinel clients must ask another node. Some do that only if their greeting fails.
     pub fn lacks_directory(&self) -> bool {
         let table = self.table();

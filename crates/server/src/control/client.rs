@@ -10,6 +10,7 @@ use larder_base::modules::Dialect;
 use larder_commands::rules::{ClientsForm, Forwarding, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_forward::trunk::{FINAL, Unblock};
+use larder_http::timeline::Event;
 use larder_protocol::reply::Reply;
 
 use self::listing::{kill, list};
@@ -24,6 +25,7 @@ use crate::dispatch::runner::{Call, ControlCommand};
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::Address;
 use crate::server::Server;
+use crate::telemetry::change_log;
 
 /// The row.
 pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
@@ -375,6 +377,10 @@ fn pause(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
         mode = mode && weaker;
     }
     server.set_pause(Some((until, mode)));
+    if wanted > 0 {
+        let event = Event::pause(only_writes, wanted.unsigned_abs());
+        server.note_event(event.by(change_log::cause(call.session)));
+    }
     call.reply().ok();
     Ok(())
 }

@@ -172,6 +172,7 @@ fn list(call: &mut Call<'_, '_, '_>, entries: Vec<(Remarkable, Option<(usize, i6
     let confined = listings::confined_user(server, call.session);
     let masks =
         confined.as_ref().and_then(|user| Masks::of(server, user, || key_scan::sample(server)));
+    let hides_clients = confined.as_ref().is_some_and(|user| !server.users.may_list_clients(user));
     let mut reply = call.reply();
     reply.array(entries.len());
     for (mut entry, group) in entries {
@@ -192,8 +193,10 @@ fn list(call: &mut Call<'_, '_, '_>, entries: Vec<(Remarkable, Option<(usize, i6
         reply.integer(entry.amount);
         reply.array(entry.args.len());
         entry.args.iter().for_each(|arg| reply.bulk(arg));
-        reply.bulk(entry.peer.as_bytes());
-        reply.bulk(&entry.name);
+        reply.bulk(if hides_clients { b"(redacted)" } else { entry.peer.as_bytes() });
+        // The status page leaves its own commands out by their name.
+        let is_named = !hides_clients || *entry.name == *larder_http::CLIENT_NAME.as_bytes();
+        reply.bulk(if is_named { &entry.name } else { b"" });
         if let Some((count, last_s)) = group {
             reply.count(count);
             reply.integer(last_s);

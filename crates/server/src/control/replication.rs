@@ -1,10 +1,12 @@
 //! The commands of replication: REPLICAOF, ROLE, FAILOVER, WAIT for people and tools; PSYNC, SYNC and REPLCONF for
 //! replicas. What they set going, `replication` knows.
 
+use larder_cluster::NodeId;
 use larder_cluster::membership::NotReady;
 use larder_cluster::replication::{Answer, ReplicaState, SyncRequest};
 use larder_commands::rules::{Forwarding, Merge, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
+use larder_http::timeline::COPY_OPTION;
 
 use crate::client::flow::Wait;
 use crate::client::session::{PortRole, Role, Via};
@@ -315,6 +317,9 @@ fn replconf(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
         call.reply().simple(&description.to_string());
         return Ok(());
     }
+    if args.len() == 4 && args.is(1, COPY_OPTION) && server.cluster.is_on() {
+        return keep_events(call, args);
+    }
     let replica_state = call
         .session
         .replication
@@ -333,6 +338,21 @@ fn replconf(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
         Ok(Answer::Silence) => {}
         Err(text) => return Err(CommandError::new(text)),
     }
+    Ok(())
+}
+
+/// Keeps the events of another node. A user for backups may send REPLCONF too, and must not be able to forge them.
+fn keep_events(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    if call.session.login.user.as_ref().is_some_and(|user| !server.users.may_forward(user)) {
+        return Err(CommandError::text("NOPERM Only the nodes' own user may send their events"));
+    }
+    let node = NodeId::parse(args.at(2)).filter(|id| server.cluster.table().node(*id).is_some());
+    let node = node.ok_or(CommandError::text("ERR Unknown node"))?;
+    if !server.timeline.lock().keep_copy(node, args.at(3)) {
+        return Err(CommandError::text("ERR The events are too long"));
+    }
+    call.reply().ok();
     Ok(())
 }
 

@@ -16,6 +16,7 @@ use larder_http::history::{STEP_MS, Sample};
 use larder_http::timeline::{Event, Kind, STANDSTILL_MS_MIN, Sight};
 use larder_store::DbIndex;
 
+use super::sharing::Sharer;
 use crate::config::folder::{Draft, PRIVATE, SHARED};
 use crate::observe::past;
 use crate::observe::replication_status::ReplicationStatus;
@@ -31,6 +32,12 @@ const UNWRITTEN_MAX: usize = 32;
 const LULL_MS: u64 = 60_000;
 /// A shutdown waits so long until it is recorded.
 const PARTING: Duration = Duration::from_millis(500);
+/// The codes of the errors with which writes are refused, and their causes.
+const REFUSALS: [(&str, &str); 3] = [
+    ("OOM", "memory was full"),
+    ("NOREPLICAS", "too few replicas were in sync"),
+    ("MISCONF", "the disk failed"),
+];
 
 /// What the thread with the files has to do.
 enum Job {
@@ -52,7 +59,16 @@ pub struct Recorder {
     busy_ms: u64,
     /// How long a worker has been stuck so far.
     stuck_ms: u64,
+    /// The counts of the [`REFUSALS`] at the last sample.
+    refused: [u64; REFUSALS.len()],
+    sharer: Option<Sharer>,
     files: SyncSender<Job>,
+}
+
+/// Has the replay of the AOF counted before the first sample begins, or it would pass for requests. To be called after the load.
+pub fn skip_replay(server: &Server) {
+    let asked = Instant::now();
+    while server.node.config().http_port != 0 && !server.try_collect(asked) {}
 }
 
 impl Recorder {
@@ -73,6 +89,8 @@ impl Recorder {
             stream_end: 0,
             busy_ms: 0,
             stuck_ms: 0,
+            refused: Default::default(),
+            sharer: Sharer::start(server),
             files,
         })
     }
@@ -83,10 +101,12 @@ impl Recorder {
         if self.server.timeline.lock().is_unsaved {
             let _ = self.files.try_send(Job::StoreTimeline(None));
         }
+        self.sharer.iter_mut().for_each(|sharer| sharer.tick(&self.server));
         let step_ms = present_step_ms();
         if std::mem::replace(&mut self.step_ms, step_ms) == step_ms {
             return;
         }
+        self.watch_refusals();
         let sample = self.take_sample();
         self.server.history.lock().add(&sample);
         if sample.requests + sample.applied > 0 {
@@ -106,6 +126,17 @@ impl Recorder {
                 self.server.note_event(event);
             }
             None => self.stuck_ms = 0,
+        }
+    }
+
+    fn watch_refusals(&mut self) {
+        let before = std::mem::replace(&mut self.refused, refusals(&self.server));
+        for (((code, cause), before), count) in REFUSALS.into_iter().zip(before).zip(self.refused) {
+            // CONFIG RESETSTAT begins the count again.
+            let requests = count.checked_sub(before).unwrap_or(count);
+            if requests > 0 {
+                self.server.note_event(Event::refusal(code, cause, requests));
+            }
         }
     }
 
@@ -142,10 +173,15 @@ impl Drop for Recorder {
     fn drop(&mut self) {
         self.server.note_event(Event::new(Kind::Stop, "Node {node} was shut down.".to_owned()));
         let (done, wait) = sync_channel(0);
-        if self.files.try_send(Job::StoreTimeline(Some(done))).is_ok() {
-            let _ = wait.recv_timeout(PARTING);
-        }
+        self.sharer.iter().for_each(|sharer| sharer.part(done.clone()));
+        let _ = self.files.try_send(Job::StoreTimeline(Some(done)));
+        let _ = wait.recv_timeout(PARTING);
     }
+}
+
+fn refusals(server: &Server) -> [u64; REFUSALS.len()] {
+    let errors = server.errors.lock();
+    REFUSALS.map(|(code, _)| errors.get(code).copied().unwrap_or(0))
 }
 
 fn present_step_ms() -> u64 {
@@ -206,7 +242,7 @@ fn store_timeline(server: &Server, path: &Path) -> io::Result<()> {
     if !(std::mem::take(&mut timeline.is_unsaved) && has_folder) {
         return Ok(());
     }
-    let text = timeline.text(Sight { users: true, clients: true });
+    let text = timeline.text(Sight::ALL) + &timeline.copies_text(Sight::ALL);
     drop(timeline);
     replace(path, PRIVATE, &text)
 }

@@ -55,7 +55,8 @@ pub fn draw(engine: &Engine, big: &[BigKey]) -> Sample {
         keys.swap(last, rng.below_usize(last + 1));
     }
     keys.truncate(SAMPLE_MAX);
-    let prefixes = SharedPrefixes::of(keys.iter().map(|key| &*key.name));
+    let prefixes =
+        SharedPrefixes::of(&Vec::from_iter(keys.iter().map(|key| &*key.name)), population);
     let large = big.iter().filter(|key| key.bytes >= LARGE_BYTES);
     let large: Vec<SampledKey> = large.filter_map(|key| look_up(engine, key)).collect();
     let names: BTreeSet<(u8, &[u8])> = large.iter().map(|key| (key.db.0, &*key.name)).collect();

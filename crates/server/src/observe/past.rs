@@ -22,10 +22,11 @@ pub fn append(text: &mut String, server: &Server, session: &Session, args: Args<
     };
     let sight =
         || Sight { users: may(Accounts::may_list_users), clients: may(Accounts::may_list_clients) };
-    let sections: [(&str, &dyn Fn() -> String); 4] = [
+    let sections: [(&str, &dyn Fn() -> String); 5] = [
         ("History", &|| server.history.lock().text()),
         ("Recent", &|| server.history.lock().recent_text()),
         ("Timeline", &|| server.timeline.lock().text(sight())),
+        ("Timelinecopies", &|| server.timeline.lock().copies_text(sight())),
         ("Busyclients", &|| match sight() {
             Sight { clients: true, users } => clients::text(&server.busy_clients.list(users)),
             Sight { clients: false, .. } => String::new(),
@@ -85,8 +86,8 @@ pub fn since_reset(server: &Server) -> Sample {
         evictions: stats.evicted,
         errors: stats.errors.saturating_sub(errors("MOVED") + errors("ASK") + expected_errors),
         oom_errors: errors("OOM"),
-        received: stats.bytes_in,
-        sent: stats.bytes_out,
+        received: stats.bytes_in.saturating_sub(stats.link_bytes_in),
+        sent: stats.bytes_out.saturating_sub(stats.link_bytes_out),
         latency,
         ..Sample::default()
     }

@@ -38,6 +38,8 @@ counters! {
     commands: "Commands run.",
     bytes_in: "Bytes read.",
     bytes_out: "Bytes written.",
+    link_bytes_in: "Bytes read from forwarding links, which the entry node has counted too.",
+    link_bytes_out: "Bytes written to forwarding links.",
     reads: "Times that a connection was read.",
     writes: "Times that a connection was written.",
     hits: "Reads that found a key.",

@@ -233,6 +233,7 @@ impl Worker {
                 stats.bytes_in += count as u64;
                 stats.reads += 1;
                 if client.session.via == Via::Link {
+                    stats.link_bytes_in += count as u64;
                     self.idling.load.note_forwarding();
                 }
                 if self.limits.input_exceeded(client, held + count) {

@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 
 use super::Worker;
 use crate::client::connection::Client;
+use crate::client::session::Via;
 use crate::durability::data_folder::restart;
 use crate::node::client_slots::{self, WorkerState};
 use crate::server::leaving::Reason;
@@ -247,6 +248,9 @@ impl Worker {
     ) {
         let Ok(count) = sent else { return self.lose_peer(client, token) };
         stats.bytes_out += count as u64;
+        if client.session.via == Via::Link {
+            stats.link_bytes_out += count as u64;
+        }
         stats.writes += 1;
         if count > 0 {
             // A client that takes a long reply is not idle.
