@@ -2,6 +2,7 @@
 
 #![no_main]
 
+use larder_cluster::NodeId;
 use larder_http::history::{History, Sample};
 use larder_http::query;
 use larder_http::timeline::{Sight, Timeline};
@@ -16,7 +17,11 @@ fuzz_target!(|bytes: &[u8]| {
     }
     let mut timeline = Timeline::default();
     timeline.restore(&text, 1);
-    assert!(!timeline.text(Sight { users: true, clients: true }).is_empty());
+    assert!(!timeline.text(Sight::ALL).is_empty());
+    let node = NodeId::parse(&[b'a'; NodeId::LEN]).unwrap();
+    if timeline.keep_copy(node, bytes) {
+        assert!(timeline.copies_text(Sight::ALL).contains(node.as_str()));
+    }
     let mut history = History::default();
     history.restore(&text);
     assert!(history.text().lines().all(|line| Sample::parse(line).is_some()));
