@@ -278,7 +278,7 @@ def restore(cache: Release, checker: Checker) -> None:
     assert full.filler_bytes() >= held - OTHER_EVICTIONS
     print("  the backup of a full cache restored under the same memory limit")
     full.uninstall()
-    values = {"shards": 2, "replicas": 1, "tier": {"enabled": True}}
+    values = {"shards": 2, "replicas": 1, "tier": {"enabled": True}, "allowCrossslot": True}
     values["nodes"] = VALUES["nodes"] | {"volume": {"size": "167Gi"}}
     copy = Release(cache.kubelet, "copy", values | RESTORING)
     copy.await_whole()

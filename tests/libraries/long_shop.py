@@ -245,7 +245,7 @@ class Shop:
         self.drift_apart()
         until(lambda: not region.sessions.exists(session))
         patterns = [word for name in [*PATTERNS, "cart", "session"] for word in ["--match", f"{name}:*"]]
-        operate("cluster", "restore", region.seed, place, "--merge", *patterns)
+        operate("cluster", "restore", region.seed, place, "--merge", "--allow-crossslot", *patterns)
         assert (region.cached.get(cart), region.sessions.get(session)) == (b"tea", None)
 
     def await_jobs(self):

@@ -14,6 +14,7 @@
 pub mod apply;
 pub mod backup;
 pub mod concerns;
+pub mod database_advice;
 mod definitions;
 mod discovery;
 pub mod indexes;

@@ -59,6 +59,9 @@ pub struct ImportArguments {
     /// Accept a copy that lacks the source's latest writes, as a cache can
     #[arg(long)]
     allow_stale: bool,
+    /// Spread the keys of one shard over several, although requests across slots then get CROSSSLOT
+    #[arg(long)]
+    allow_crossslot: bool,
     /// Let --replace empty the target if the source has no keys
     #[arg(long, requires = "replace")]
     allow_empty_source: bool,
@@ -138,6 +141,7 @@ pub fn import(arguments: &ImportArguments) -> ExitCode {
             },
             allows_eviction: arguments.allow_eviction,
             allows_flush: arguments.allow_flush,
+            allows_cross_slot: arguments.allow_crossslot,
             allows_stale: arguments.allow_stale,
             allows_empty_source: arguments.allow_empty_source,
             copies_users: arguments.users,

@@ -12,7 +12,6 @@ use larder_store::value::module;
 use crate::advice::{self, COMPARED};
 use crate::plan::Lacks;
 use crate::replay::CommandTable;
-use crate::selection::Selection;
 use crate::side::{self, Shape, Shard, Side};
 use crate::stop::Result;
 
@@ -164,17 +163,4 @@ fn is_refused(name: &str, value: &str) -> bool {
         && RawConfig::from_arguments(&[format!("--{name}"), value.to_owned()])
             .and_then(|raw| raw.parse())
             .is_err()
-}
-
-/// A warning for each unsharded database of the source whose keys would spread over the target's shards.
-pub fn sharded_databases(source: &Shape, target: &Shape, selection: &Selection) -> Vec<String> {
-    let selected = source.unsharded().iter().map(u64::from).filter(|db| selection.has_db(*db));
-    let spreads = |db: &u64| target.shards.len() > 1 && !target.unsharded().has(*db);
-    let warning = |db| {
-        format!(
-            "The target's database {db} is sharded, and gets the keys of an unsharded one. Requests with keys of several slots will \
-             get CROSSSLOT there. To avoid that, run `larder cluster database unshard` for it while it is empty, and import then."
-        )
-    };
-    selected.map(|db| selection.target_db(db)).filter(spreads).map(warning).collect()
 }

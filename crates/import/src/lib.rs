@@ -52,6 +52,7 @@ mod sentinel;
 mod side;
 mod signs;
 mod spool;
+mod spreading;
 mod staging;
 mod stop;
 mod supervisor;

@@ -27,7 +27,7 @@ use crate::supervisor::{self, Definitions, Ending, Start};
 use crate::surplus::{Census, SWAP_ADVICE};
 use crate::users::Users;
 use crate::worker::{Job, Leftovers, Rate, View};
-use crate::{compatibility, databases, inspect};
+use crate::{compatibility, databases, inspect, spreading};
 
 /// The workers of all shards share these amounts of memory: for values on their way, and for names of changed keys.
 const PIECES_BYTES: usize = 4 << 20;
@@ -57,6 +57,8 @@ pub struct Request {
     pub allows_flush: bool,
     /// Whether the target may lack the source's latest writes.
     pub allows_stale: bool,
+    /// Whether the keys of one shard may be spread over several.
+    pub allows_cross_slot: bool,
     /// Whether a source without keys may empty the target.
     pub allows_empty_source: bool,
     /// Whether to create the source's users on the target.
@@ -463,11 +465,12 @@ impl Inspection<'_> {
             return Ok(());
         }
         let Inspection { source, target, source_shape, target_shape, selection, lacks, .. } = self;
-        lacks.differences.extend(compatibility::sharded_databases(
-            source_shape,
-            target_shape,
+        lacks.differences.extend(spreading::check(
+            (source, source_shape),
+            (target, target_shape),
             selection,
-        ));
+            self.request.allows_cross_slot,
+        )?);
         compatibility::check(
             (source, source_shape),
             (target, target_shape),

@@ -1,32 +1,31 @@
 //! What a second shard will break, and which databases to leave unsharded so that it breaks nothing. It must never change a node.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use larder_base::DatabaseSet;
+use larder_config::key_groups;
 
 use super::database_usage::{Database, Request, list_databases};
 use super::failure::Failure;
 use super::session::Session;
 use super::settings::Change;
 use crate::backup::age;
+use crate::database_advice::{
+    self, CONSENT, CROSS_SLOT_WARNING, EvictionRules, Holdings, SPLIT_OPTION,
+};
 use crate::info::Info;
 use crate::memory::mib;
 use crate::plan::Draft;
 
-/// The nodes remember such requests only since their start.
-pub(crate) const CROSS_SLOT_WARNING: &str = "With more than one shard, transactions, scripts and atomic commands such as RENAME get CROSSSLOT in a \
-    sharded database if their keys are in several slots, also on the forwarding port. Programs that need them, such as job queues, \
-    need an unsharded database (`larder cluster database unshard`).";
 /// How long the nodes remember a request.
 const RECORD_SECONDS: u64 = 86_400;
 
 /// The databases with requests that a second shard would refuse.
 #[derive(Default)]
 struct Broken {
-    /// No option allows some of their requests.
-    for_good: DatabaseSet,
-    /// Each with an option that allows some.
-    for_lack_of: BTreeSet<(u8, String)>,
+    all: DatabaseSet,
+    /// Split transactions would not allow all of their requests.
+    beyond_splitting: DatabaseSet,
 }
 
 /// Refuses a first split that would break requests of the last day. Returns the warnings otherwise.
@@ -54,30 +53,28 @@ pub(super) fn check(
             );
             let is_allowed =
                 option.as_ref().is_some_and(|it| is_in_force(session, draft, it, changes));
-            match option {
-                None => broken.for_good.set(db, true),
-                Some(_) if is_allowed => {}
-                Some(option) => drop(broken.for_lack_of.insert((db, option.clone()))),
-            }
-            lines.push(match option {
-                None => format!("This will get CROSSSLOT: {seen}"),
-                Some(option) if is_allowed => {
-                    format!("{seen} With {option}, that goes on working, but is no longer atomic.")
+            match option.as_ref().filter(|_| is_allowed) {
+                Some(option) => lines.push(format!(
+                    "{seen} With {option}, that goes on working, but is no longer atomic."
+                )),
+                None => {
+                    broken.all.set(db, true);
+                    if option.as_deref() != Some(SPLIT_OPTION) {
+                        broken.beyond_splitting.set(db, true);
+                    }
+                    lines.push(format!("This will get CROSSSLOT: {seen}"));
                 }
-                Some(option) => format!(
-                    "This will get CROSSSLOT: {seen} `{option} yes` would allow that, without atomicity."
-                ),
-            });
+            }
         }
     }
     lines.push(observation(session));
-    let breaks_nothing = broken.for_good.is_empty() && broken.for_lack_of.is_empty();
-    if !breaks_nothing && !session.options.allows_cross_slot {
+    if !broken.all.is_empty() && !session.options.allows_cross_slot {
         let problem = format!(
             "A second shard would answer CROSSSLOT to requests that the nodes have seen.\n  - {}",
             lines.join("\n  - ")
         );
-        return Err(Failure::new(problem).advise(proposal(session, &databases, &broken)));
+        let holdings = holdings(session, broken.all, changes)?;
+        return Err(Failure::new(problem).advise(proposal(session, &databases, &broken, &holdings)));
     }
     let unsharded = draft.layout.unsharded();
     lines.extend((!unsharded.is_empty()).then(|| gain(&databases, unsharded)));
@@ -99,6 +96,8 @@ const FURTHER_DIFFERENCES: [&str; 5] = [
      PUBSUB, WAIT and searches. Outside them, these commands run on each shard at a different moment.",
     "Within a script or a transaction that runs on another shard than that of slot 0, PUBLISH counts only the subscribers of that node.",
 ];
+
+const KEPT_KEYS_STAY: &str = " A move would leave the database's kept keys behind, so move the program only when none of them are its own.";
 
 const LATER: &str =
     "Decide now: with several shards, changing the kind of a database means emptying it.";
@@ -128,42 +127,62 @@ fn gain(databases: &[Database], unsharded: DatabaseSet) -> String {
 }
 
 /// The way to a growth that breaks nothing. Only the operator knows the programs, so nothing of it happens by itself.
-fn proposal(session: &Session, databases: &[Database], broken: &Broken) -> String {
-    let curable = broken.for_lack_of.iter().filter(|(db, _)| !broken.for_good.contains(*db));
-    let mut lines = Vec::from_iter(curable.map(|(db, option)| {
-        format!(
-            "Database {db} can be spread if its requests need not be atomic, like Django's set_many. Then run `larder cluster config \
-             set {} {option} yes`. Otherwise leave it unsharded.",
-            session.seed()
-        )
-    }));
-    if !broken.for_good.is_empty() {
-        lines.splice(..0, unsharding(session, databases, broken.for_good));
-    }
-    lines.push(
-        "To go on as it is, add --allow-crossslot, or set allowCrossslot in the file or the chart."
-            .to_owned(),
-    );
+fn proposal(
+    session: &Session,
+    databases: &[Database],
+    broken: &Broken,
+    holdings: &BTreeMap<u8, Holdings>,
+) -> String {
+    let with = |is_so: fn(&Holdings) -> bool| -> DatabaseSet {
+        holdings.iter().filter(|(_, it)| is_so(it)).map(|(db, _)| *db).collect()
+    };
+    let whole: DatabaseSet =
+        broken.beyond_splitting.iter().chain(with(|it| it.has_lasting).iter()).collect();
+    let mut lines = unsharding(session, databases, whole, with(|it| it.has_kept));
+    let caches = broken.all.iter().filter(|db| !whole.contains(*db));
+    lines.extend(caches.map(|db| database_advice::splitting(session.seed(), db)));
+    lines.push(format!("{CONSENT}, or set allowCrossslot in the file or the chart."));
     lines.join("\n")
 }
 
-fn unsharding(session: &Session, databases: &[Database], broken: DatabaseSet) -> Vec<String> {
+/// Reads the keys of these databases on the only primary, and judges them by the options that the plan leaves in force.
+fn holdings(
+    session: &mut Session,
+    databases: DatabaseSet,
+    changes: &[Change],
+) -> Result<BTreeMap<u8, Holdings>, Failure> {
+    let Some(primary) = session.layout().owners().next().cloned() else {
+        return Ok(BTreeMap::new());
+    };
+    let mut value = |name| match declared(changes, name) {
+        Some(value) => Ok(value.unwrap_or_default().to_owned()),
+        None => session.option(primary.id, name).map(Option::unwrap_or_default),
+    };
+    let rules = EvictionRules::new(&value("maxmemory-policy")?, &value(key_groups::OPTION)?);
+    let connection = session.pool.connection(&primary.address)?;
+    let scan = |db: u8| Ok((db, rules.scan(connection, (db.into(), db), &|_| true)?));
+    databases.iter().map(scan).collect()
+}
+
+/// `kept` are the databases that hold kept keys.
+fn unsharding(
+    session: &Session,
+    databases: &[Database],
+    broken: DatabaseSet,
+    kept: DatabaseSet,
+) -> Vec<String> {
     let survey = session.survey();
     // A region of 0.7 names all databases. Its refusal to unshard one then advises the upgrade.
     let linked = survey.info(survey.seed).map(Info::region_databases);
     let linked = linked.filter(|it| !it.contains(u8::MAX)).unwrap_or_default();
     let bound = broken.iter().filter(|db| linked.contains(*db));
-    let mut lines: Vec<String> = bound.map(|db| out_of_group(databases, linked, db)).collect();
+    let mut lines: Vec<String> =
+        bound.map(|db| out_of_group(databases, linked, db, kept.contains(db))).collect();
     let broken: DatabaseSet = broken.iter().filter(|db| !linked.contains(*db)).collect();
     let unsharded = databases.iter().filter(|it| it.is_unsharded).map(|it| it.number);
     let list: DatabaseSet = unsharded.chain(broken.iter()).collect();
     if !broken.is_empty() {
-        lines.push(format!(
-            "To keep these programs working, leave their databases unsharded, and then run this command again:\n\n    \
-             larder cluster database unshard {} {}\n",
-            session.seed(),
-            broken.to_string().replace(',', " ")
-        ));
+        lines.push(database_advice::unsharding(session.seed(), broken));
         lines.push(format!(
             "In a cluster file or the chart, that is unshardedDatabases: [{list}]. {} {LATER}",
             gain(databases, list)
@@ -173,7 +192,7 @@ fn unsharding(session: &Session, databases: &[Database], broken: DatabaseSet) ->
         databases.iter().filter(|it| broken.contains(it.number)).max_by_key(|it| it.bytes);
     let holds_most = |it: &&Database| 2 * it.bytes >= bytes_in(databases, |_| true);
     if let Some(shared) = largest.filter(holds_most) {
-        lines.push(separation(session, databases, shared.number));
+        lines.push(separation(session, databases, shared.number, kept.contains(shared.number)));
         lines.extend((!linked.is_empty()).then(|| {
             "This cluster is a region. Before a cache moves, add its new database with `larder geo change-prefixes --invalidate-databases`, \
              or its invalidations reach no other region."
@@ -190,17 +209,18 @@ fn free_database(databases: &[Database], taken: DatabaseSet) -> u8 {
 }
 
 /// The way out for a program that needs one shard, and works in a database whose keys travel between regions.
-fn out_of_group(databases: &[Database], linked: DatabaseSet, db: u8) -> String {
-    let free = free_database(databases, linked);
+fn out_of_group(databases: &[Database], linked: DatabaseSet, db: u8, has_kept: bool) -> String {
+    let (free, caveat) =
+        (free_database(databases, linked), if has_kept { KEPT_KEYS_STAY } else { "" });
     format!(
         "Database {db} must stay sharded, because its keys travel between regions. Let the program that needs one shard finish its work, \
          and move it to database {free} by ending its URL in /{free}. Then unshard that database, and clear the record with CONFIG RESETSTAT \
-         on each node."
+         on each node.{caveat}"
     )
 }
 
 /// Which side can leave a database that the cache may share with a program that needs one shard.
-fn separation(session: &Session, databases: &[Database], db: u8) -> String {
+fn separation(session: &Session, databases: &[Database], db: u8, has_kept: bool) -> String {
     let free = free_database(databases, DatabaseSet::EMPTY);
     let survey = session.survey();
     let any_node_has = |field| {
@@ -219,7 +239,12 @@ fn separation(session: &Session, databases: &[Database], db: u8) -> String {
         .map(|it| it.1)
         .collect();
     let url = format!("by ending its URL in /{free}");
+    let caveat = if has_kept { KEPT_KEYS_STAY } else { "" };
     match bound.as_slice() {
+        [] if has_kept => format!(
+            "Database {db} holds kept keys, such as sessions or jobs, so the programs that use them must stay there. To spread a cache \
+             that shares it, give only the cache's entries a connection of their own to database {free}, {url}."
+        ),
         [] => format!(
             "If the cache shares database {db} with such a program, move the cache to database {free} first, {url}. Cached values \
              are loaded again, but sessions and other keys that exist only there are left behind. Only search indexes and memcached clients cannot move, because they need database 0."
@@ -227,20 +252,26 @@ fn separation(session: &Session, databases: &[Database], db: u8) -> String {
         bound => format!(
             "If the cache shares database 0 with such a program, the cache's {} cannot move, because they need database 0. To \
              spread them, let the program finish its work and move it to database {free}, {url}. Then unshard that database instead, \
-             and clear the record with CONFIG RESETSTAT on each node.",
+             and clear the record with CONFIG RESETSTAT on each node.{caveat}",
             bound.join(" and ")
         ),
     }
 }
 
-fn is_in_force(session: &mut Session, draft: &Draft, option: &str, changes: &[Change]) -> bool {
-    let declared = changes.iter().rev().find_map(|change| match change {
+/// The value that the changes give an option: `Some(None)` if they unset it.
+fn declared<'c>(changes: &'c [Change], option: &str) -> Option<Option<&'c str>> {
+    changes.iter().rev().find_map(|change| match change {
         Change::SetOption { name, value } if name.eq_ignore_ascii_case(option) => {
-            Some(value.eq_ignore_ascii_case("yes"))
+            Some(Some(value.as_str()))
         }
-        Change::UnsetOption { name } if name.eq_ignore_ascii_case(option) => Some(false),
+        Change::UnsetOption { name } if name.eq_ignore_ascii_case(option) => Some(None),
         _ => None,
-    });
+    })
+}
+
+fn is_in_force(session: &mut Session, draft: &Draft, option: &str, changes: &[Change]) -> bool {
+    let is_yes = |value: Option<&str>| value.is_some_and(|it| it.eq_ignore_ascii_case("yes"));
+    let declared = declared(changes, option).map(is_yes);
     let mut entries =
         draft.layout.nodes.iter().filter(|node| !node.health.is_down() && !node.is_witness);
     declared.unwrap_or_else(|| {

@@ -41,7 +41,6 @@ pub use database_kinds::set_databases;
 pub(crate) use database_kinds::{KindChange, unable_member};
 pub use database_usage::{Database, Request, list_databases};
 pub use failure::{Failure, Remedy};
-pub(crate) use first_split::CROSS_SLOT_WARNING;
 pub use keepers::{keepers, no_loss};
 pub(crate) use measure::in_each_database;
 pub use membership::{AddOptions, CreateOptions, add, create, remove};

@@ -14,7 +14,7 @@ use super::{Existing, in_batches, now, values};
 use crate::backup::settings::Map;
 use crate::backup::{counted, total};
 use crate::info::{Evicts, Info};
-use crate::operation::{CROSS_SLOT_WARNING, Failure, Session};
+use crate::operation::{Failure, Session};
 use crate::{kept, module_types, replies};
 
 /// Refuses a target that would reject some of the keys, once it has the `planned` options. Returns a warning for each primary that
@@ -59,21 +59,6 @@ pub fn require_fit(
         require_no_kept_keys(source)?;
     }
     Ok(warnings)
-}
-
-/// A warning if keys that were on one shard are spread over several `shards`.
-pub fn split_warning(source: &Source, shards: usize) -> Option<String> {
-    let was_whole =
-        source.files() == 1 || source.backups.iter().any(|it| it.manifest.shards.len() == 1);
-    let is_spread =
-        source.unsharded.is_empty() || source.databases.iter().any(|db| !source.unsharded.has(*db));
-    (was_whole && is_spread && shards > 1).then(|| {
-        format!(
-            "These keys were on one shard, and the target has {shards}. {CROSS_SLOT_WARNING} On the forwarding port, \
-             `forward-split-transactions yes` allows transactions such as Django's set_many, and `forward-rename-across-slots yes` \
-             allows RENAME, both without atomicity."
-        )
-    })
 }
 
 /// Refuses a backup with kept keys, for a target that will evict and keeps nothing.

@@ -34,19 +34,7 @@ pub fn plan(
             "The target's databases have changed while the files were read.",
         ));
     }
-    let mut plan = KindChange::to(session.layout(), source.unsharded).plan(session, false)?;
-    let is_spread =
-        |db: &u8| !source.unsharded.contains(*db) && session.layout().owners().count() > 1;
-    plan.warnings.extend(saved.iter().filter(is_spread).map(|db| {
-        let reason = unable_member(session.survey(), DatabaseSet::from_iter([db])).unwrap_or_else(|| {
-            "To avoid that, unshard it first with `larder cluster database unshard`.".to_owned()
-        });
-        format!(
-            "Database {db} was unsharded, but its keys will be spread over the target's shards, so programs that need one shard \
-             will get CROSSSLOT. {reason}"
-        )
-    }));
-    Ok(plan)
+    KindChange::to(session.layout(), source.unsharded).plan(session, false)
 }
 
 /// Fails if the keys may have been written by another list than the one that holds now.

@@ -15,6 +15,7 @@ mod room;
 mod scope;
 mod settings;
 mod source;
+mod spreading;
 mod users;
 pub mod values;
 mod verify;
@@ -223,7 +224,9 @@ fn plan_data<'a>(
     let mut plan = Plan { tasks: Vec::new(), warnings: region_warnings };
     plan.warnings.extend(source.warnings.iter().cloned());
     plan.warnings.extend(evictions);
-    plan.warnings.extend(checks::split_warning(source, terms.len()));
+    if wanted.only_shard.is_none() {
+        plan.warnings.extend(spreading::check(session, source, planned)?);
+    }
     if source.expired > 0 {
         plan.warnings.push(format!(
             "Left out because their TTL has passed: {}.",

@@ -58,6 +58,9 @@ pub struct Restore {
     /// Begin even if the keys seem too large for the target's maxmemory
     #[arg(long, conflicts_with = "no_data")]
     ignore_size: bool,
+    /// Spread the keys of one shard over several, although requests across slots then get CROSSSLOT
+    #[arg(long, conflicts_with = "no_data")]
+    allow_crossslot: bool,
     /// Let --replace delete the target's keys although the files hold none
     #[arg(long, conflicts_with = "no_data")]
     allow_empty_source: bool,
@@ -144,6 +147,9 @@ impl Restore {
         };
         let mut pool = super::console::pool(access);
         pool.expected_region = expected_region(login)?;
-        conduct.run_with(pool, address, |session| restore(session, &places, wanted))
+        conduct.run_with(pool, address, |session| {
+            session.options.allows_cross_slot = self.allow_crossslot;
+            restore(session, &places, wanted)
+        })
     }
 }

@@ -100,7 +100,7 @@ fn a_cluster_is_backed_up_from_its_replicas_and_restored_into_other_shapes() {
     (0..2).for_each(|_| _ = tool("backup", server.port, &backup, &[]).unwrap());
     assert_eq!(fs::read_dir(&backup).unwrap().count(), 2);
     assert_eq!(ClusterClient::to(port).ask("SET surplus 1"), "OK");
-    tool("restore", port + 2, &backup, &["--replace"]).unwrap();
+    tool("restore", port + 2, &backup, &["--replace", "--allow-crossslot"]).unwrap();
     assert_eq!(all_of(&[port, port + 1], 2), expected);
     assert_eq!(ask(port + 1, "FCALL one 0"), "1");
 }

@@ -264,10 +264,13 @@ fn backups_and_imports_put_each_key_in_its_place_in_another_shape() {
         client(&target[0], db).pipeline((0..50).map(|number| format!("SET key:old:{number} x")));
     }
     let (from, to) = (source[0].address(), target[0].address());
-    for words in [vec!["import", &from, &to, "--replace", "--yes"], vec!["compare", &from, &to]] {
+    let import = vec!["import", &from, &to, "--replace", "--yes"];
+    let refusal = crate::harness::refusal(&import);
+    assert!(refusal.contains(&format!("database unshard {to} 0")), "{refusal}");
+    for words in [[import, vec!["--allow-crossslot"]].concat(), vec!["compare", &from, &to]] {
         let output = run(&words);
         assert!(output.status.success(), "{output:?}");
-        let is_warned = format!("{output:?}").contains("The target's database 0 is sharded");
+        let is_warned = format!("{output:?}").contains("The keys of database 0 were on one shard");
         assert_eq!(is_warned, words[0] == "import", "{output:?}");
     }
     verify(&target[1]);

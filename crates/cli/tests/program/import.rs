@@ -131,7 +131,7 @@ fn following_into_a_cluster_survives_a_kill_and_a_slot_move_and_stops_at_a_flush
     let _nodes = join(&folder, first, 2);
     let (source, mut target) = (server(&[]), ClusterClient::to(first));
     write(&source, "RPUSH a 1; SADD s 1; SET gone 1");
-    let line = format!("import {} {first} --follow", source.port);
+    let line = format!("import {} {first} --follow --allow-crossslot", source.port);
     let mut tool = Tool::start(&folder, &line);
     // The writes go on, because a restart does not resume once a switch has been called safe.
     let is_written = || source.ask("SET gone 1") == "OK";

@@ -39,13 +39,10 @@ fn a_second_shard_needs_consent_for_the_requests_that_it_would_refuse() {
     assert!(!harmless.contains("User "), "{harmless}");
 
     client.pipeline(["SELECT 2", "MULTI", "SET a 1", "SET b 1", "EXEC", "RENAME a c"]);
-    let options =
-        ["EXEC with keys of several slots in database 2", "forward-split-transactions yes"];
-    cluster.expect(
-        GROW,
-        1,
-        &[options[0], options[1], "forward-rename-across-slots", "--allow-crossslot"],
-    );
+    let phrases =
+        ["EXEC with keys of several slots in database 2", "unshard @0 2", "--allow-crossslot"];
+    let said = cluster.expect(GROW, 1, &phrases);
+    assert!(!said.contains("forward-"), "{said}");
     for node in cluster.iter() {
         node.ask("CONFIG SET forward-split-transactions yes forward-rename-across-slots yes");
     }
@@ -60,6 +57,26 @@ fn a_second_shard_needs_consent_for_the_requests_that_it_would_refuse() {
         0,
         &["This will get CROSSSLOT", "2 shards"],
     );
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn only_a_cache_is_advised_to_split_its_transactions_and_kept_keys_stay() {
+    let lines =
+        "cluster-databases 4\nmaxmemory-policy volatile-lru\nkey-groups web prefix=session: keep";
+    let (cluster, port) = one_shard("ab", lines);
+    let mut client = Client::to(port);
+    client.pipeline(["SELECT 1", "MULTI", "SET a 1 EX 999", "SET b 1 EX 999", "EXEC"]);
+    let option = ["config set @0 forward-split-transactions yes", "in every sharded database"];
+    assert!(!cluster.expect(GROW, 1, &option).contains("database unshard"));
+
+    client.ask("PERSIST a");
+    let said = cluster.expect(GROW, 1, &["database unshard @0 1", "move the cache to database 2"]);
+    assert!(!said.contains("forward-"), "{said}");
+
+    client.pipeline(["DEL a", "SET session:1 x EX 999"]);
+    let said = cluster.expect(GROW, 1, &["database unshard @0 1", "must stay there"]);
+    assert!(!said.contains("forward-") && !said.contains("move the cache"), "{said}");
 }
 
 #[test]

@@ -82,10 +82,9 @@ fn a_new_cluster_of_unequal_shards_is_balanced_and_takes_the_backup_of_one_shard
     assert!(!it.expect("status @1 --json", 1, &[]).contains("options_differ"));
 
     let place = it.folder.path("backup").display().to_string();
+    it[0].ask("SET page x");
     it.expect(&format!("backup @0 {place} --yes"), 0, &[]);
-    it.expect(
-        &format!("restore @1 {place} --dry-run"),
-        0,
-        &["CROSSSLOT", "forward-split-transactions"],
-    );
+    let advice = ["CROSSSLOT", "forward-split-transactions", "--allow-crossslot"];
+    it.expect(&format!("restore @1 {place} --dry-run"), 1, &advice);
+    it.expect(&format!("restore @1 {place} --dry-run --allow-crossslot"), 0, &["CROSSSLOT"]);
 }

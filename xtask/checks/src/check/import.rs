@@ -165,7 +165,7 @@ fn play(case: &Case, setup: &Setup) -> Result<String> {
             if case.source.1.has_tls { &files } else { "" }
         )
     };
-    let import = line(&source, &target, "import --follow");
+    let import = line(&source, &target, "import --follow --allow-crossslot");
 
     let mut tool = Tool::start(&setup.tool, &import, &folder)?;
     tool.wait_for(case.method)?;

@@ -193,7 +193,7 @@ fn fill(tool: &Tool<'_>, seed: &str) -> Result<()> {
     let server = servers::start(tool.subject, &["--repl-diskless-sync-delay", "0"])?;
     server.try_connect()?.try_pipeline(rdb_matrix::data_set(&mut Rng::new(1)))?;
     tool.expect(&format!("cluster backup {} @/single --yes", server.address()), 0, "Done")?;
-    tool.expect(&format!("cluster restore {seed} @/single --yes"), 0, "3 shards")
+    tool.expect(&format!("cluster restore {seed} @/single --allow-crossslot --yes"), 0, "3 shards")
 }
 
 /// Adds about this much to each shard, in values that a snapshot cannot compress.

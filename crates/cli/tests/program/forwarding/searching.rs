@@ -197,7 +197,10 @@ fn backups_and_imports_carry_indexes_into_another_shape() {
 
     sharded.expect("FT.DROPINDEX i DD; FT.CREATE stray SCHEMA other TAG", "OK; OK");
     alone.expect("FT.CREATE brief TEMPORARY 600 SCHEMA n TAG", "OK");
-    assert!(succeeds("import LONE CLUSTER --replace").contains("index brief is left out"));
+    assert!(
+        succeeds("import LONE CLUSTER --replace --allow-crossslot")
+            .contains("index brief is left out")
+    );
     expect_all(&mut sharded);
     sharded.expect("FT._LIST; FT.SEARCH j * LIMIT 0 0", "[i]; [24]");
 }

@@ -12,14 +12,13 @@ pub(super) const KINDS: &[Kind] = &[
         verdict: Verdict::AtRisk,
         meaning: "Clients keep getting `CROSSSLOT` or a similar error, because their requests use keys of several slots.",
         cure: "Run `larder cluster database list` to see who is refused, and give that program an unsharded database. A common hash \
-               tag, or the option that the error names, may do too.",
+               tag may do too.",
         find: Find::Once(|layout| {
             let nodes = layout.names_of(|node| node.traffic.refuses_cross_slot);
             let nodes = nodes.filter(|_| layout.is_sharded())?;
             Some(format!(
                 "Clients of {nodes} keep getting CROSSSLOT errors, because their requests use keys of several slots at once. `larder \
-                 cluster database list` shows who. Give that program an unsharded database, give its keys a common hash tag, or set \
-                 the option that the error names."
+                 cluster database list` shows who. Give that program an unsharded database, or give its keys a common hash tag."
             ))
         }),
     },

@@ -69,7 +69,8 @@ pub fn restore(world: &mut World) -> Result<()> {
     let (is_region, replaces) = (world.features.has(REGIONS), world.toss());
     let option = if replaces { "--replace" } else { "--merge" };
     let scope = if is_region { " --all-keys" } else { "" };
-    let line = format!("cluster restore {} backup {option}{scope}", world.address(HOME));
+    let line =
+        format!("cluster restore {} backup {option}{scope} --allow-crossslot", world.address(HOME));
     let run = world.tool_unless(&line, |run| is_region && run.is_refusal("region"))?;
     let after = world.settle()?;
     if world.features.has(ALLKEYS_LRU) {

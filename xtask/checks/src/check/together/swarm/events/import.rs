@@ -55,7 +55,7 @@ fn import(world: &mut World, keys: &[String]) -> Result<()> {
     };
     let method = world.pick(&["replica", "scan"])?;
     let line = format!(
-        "import --follow --replace --yes --match *imported* --method {method} {} {scheme}://{login}{}",
+        "import --follow --replace --allow-crossslot --yes --match *imported* --method {method} {} {scheme}://{login}{}",
         source.address(),
         world.address(HOME)
     );
