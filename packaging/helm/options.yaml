@@ -48,6 +48,7 @@ cache-tags: {"pattern":"yes|no"}
 maxmemory: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?|[1-9][0-9]?%|100%"}
 maxmemory-policy: {"pattern":"volatile-lru|volatile-lfu|volatile-random|volatile-ttl|allkeys-lru|allkeys-lfu|allkeys-random|noeviction|allkeys-adaptive|volatile-adaptive|allkeys-s3fifo|volatile-s3fifo"}
 key-groups: {"example":"'jobs prefix=bull: db=0 keep', without wildcards","pattern":" *([-_.a-z0-9]+( +keep)*( +(prefix=[^ *]+|db=[0-9]+)( +keep)*)+( +evict)?( +|$))*"}
+key-history: {"pattern":"yes|no"}
 maxmemory-samples: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 maxmemory-eviction-tenacity: {"pattern":"-?[0-9]+","range":["0","100"]}
 maxmemory-clients: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?|[0-9]{1,2}%|100%"}

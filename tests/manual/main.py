@@ -31,7 +31,14 @@ SERIES = [
     ["operate/resize-and-replace"],
     ["reference/by-hand"],
     ["operate/deploy", "operate/users-and-options", "operate/tls"],
-    ["operate/monitoring", "concepts/memory", "operate/backups", "features/no-loss", "features/ssd-and-compression"],
+    [
+        "operate/monitoring",
+        "operate/troubleshooting",
+        "concepts/memory",
+        "operate/backups",
+        "features/no-loss",
+        "features/ssd-and-compression",
+    ],
     ["apps/django", "apps/celery", "apps/node", "apps/rails-and-sidekiq", "apps/connect"],
 ]
 

@@ -44,6 +44,7 @@ test("on-call staff see all lists, but no value and no whole name", async () => 
   await shows(oncall, "#big-keys code", "product:(hidden");
   await shows(oncall, "#heavy-keys code", "(hidden");
   await shows(oncall, "#prefixes code", "session:*");
+  await shows(oncall, "#misses tr", "Whole cache");
   await shows(oncall, "#clients tr", /shop-web.*as default/);
   const text = await oncall.locator("main").innerText();
   assert.doesNotMatch(text, /needs the permission|product:\d|a secret/);
@@ -51,5 +52,9 @@ test("on-call staff see all lists, but no value and no whole name", async () => 
   await inspect(oncall, "oncall");
   await oncall.goto(`${cluster.replicas[1].url}#keys?key=${shop.sessions[0]}`);
   await shows(oncall, "#browser .key .problem", "no permission to read this key");
+  await shows(oncall, "#browser .key .why", "The key exists");
+  await oncall.goto(`${cluster.replicas[1].url}#keys?text=session:unknown`);
+  await oncall.getByRole("link", { name: "What became of the key" }).click();
+  await shows(oncall, "#browser .key .why", "has not been removed since");
   await oncall.close();
 });

@@ -9,6 +9,8 @@
 //! - [`concerns`]: which options follow a cache to other servers.
 //! - [`indexes`]: the search indexes of a server, for backups and imports.
 //! - [`keys`]: what fills a cache, by key prefix.
+//! - [`why`] and [`misses`]: what became of a key, and why reads miss.
+//! - [`database_advice`]: which databases to leave unsharded.
 //! - [`regions`]: the commands that join servers and clusters into active-active regions.
 
 pub mod apply;
@@ -22,6 +24,7 @@ mod info;
 mod kept;
 pub mod keys;
 mod memory;
+pub mod misses;
 mod module_types;
 pub mod operation;
 pub mod plan;
@@ -37,6 +40,7 @@ mod standalone;
 pub mod storage;
 mod survey;
 mod traffic;
+pub mod why;
 
 pub use definitions::is_secret_option;
 pub use info::Info;

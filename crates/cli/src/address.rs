@@ -259,17 +259,20 @@ impl<'c> Line<'c> {
         let Some(arg) = address_of(self.command).filter(|arg| arg.get_id() == "address") else {
             return Ok(());
         };
-        let (mut flag, mut first) = (None, None);
+        // An argument before the address, such as the key `user:1000`, may look like one.
+        let place = self.command.get_positionals().position(|it| it == arg).unwrap_or(0);
+        let (mut flag, mut positionals) = (None, Vec::new());
         for word in &self.words {
             match word {
                 Word::Value { option, text, .. } if option.get_id() == "profile" => {
                     flag = flag.or(Some(text.as_ref()))
                 }
-                Word::Positional(text) => first = first.or(text.to_str()),
+                Word::Positional(text) => positionals.push(text.to_str()),
                 Word::Other(text) if text == "--help" => return Ok(()),
                 _ => {}
             }
         }
+        let first = positionals.get(place).copied().flatten();
         let required = self.command.get_positionals().filter(|it| it.is_required_set()).count();
         let is_positional = arg.is_positional()
             && self.positionals() >= required

@@ -9,7 +9,7 @@ use clap::{CommandFactory, Parser};
 use crate::{address, complain};
 use crate::{
     check, cli, cluster, discard_aof, finish, geo, import, init, keys, manual, memcached, proxy,
-    tls_init, top, up,
+    tls_init, top, up, why,
 };
 
 const HELP: &str = "{usage-heading} {usage}\n\n{about-with-newline}\n{all-args}{after-help}";
@@ -42,6 +42,8 @@ enum Command {
     Top(top::Arguments),
     /// Show which key prefixes fill a server or a cluster
     Keys(keys::Arguments),
+    /// Say what became of a key: whether it expired, was evicted or was deleted, when, and by whom
+    Why(why::Arguments),
     /// Copy the data of a running Redis, Valkey, Larder or memcached, and follow its changes
     Import(Box<import::ImportArguments>),
     /// Name the keys that differ between two servers or clusters
@@ -132,6 +134,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
         Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Top(arguments) => finish(top::run(&arguments)),
         Command::Keys(arguments) => finish(keys::run(&arguments)),
+        Command::Why(arguments) => finish(why::run(&arguments)),
         Command::Import(arguments) => import::import(&arguments),
         Command::Compare(arguments) => import::compare(&arguments),
         Command::Check(arguments) => check::run(&arguments),

@@ -34,6 +34,7 @@ mod tls_init;
 mod top;
 mod topics;
 mod up;
+mod why;
 
 use std::ffi::OsString;
 use std::io::Write;

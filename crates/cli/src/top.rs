@@ -3,6 +3,7 @@
 mod fleet;
 mod highlights;
 mod keys;
+mod misses;
 mod rights;
 mod sample;
 mod screen;

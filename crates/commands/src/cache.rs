@@ -14,6 +14,7 @@ use std::borrow::Cow;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_protocol::reply::Reply;
+use larder_store::key_history::Cause;
 use larder_store::keyspace::tags::names::{self, TAGGED_ABSENT, TAGGED_VALUE};
 use larder_store::{Deadline, Keyspace, Kind, Text};
 
@@ -344,7 +345,7 @@ fn read(
             }
         }
         _ if only_reads => {
-            recount_as_miss(ctx, head.is_some());
+            recount_as_miss(ctx, key, head);
             begin_without_value(&mut ctx.reply, b"miss");
             ctx.reply.null();
             return Ok(Outcome::Done);
@@ -352,7 +353,7 @@ fn read(
         // Waiting would be in vain too, because the holder of the lease cannot store its value.
         (_, Some(refusal)) => {
             let refusal = refusal.clone();
-            recount_as_miss(ctx, head.is_some());
+            recount_as_miss(ctx, key, head);
             return Err(refusal);
         }
         // A forced refresh ends another load, but not the reservation of a writer.
@@ -365,7 +366,7 @@ fn read(
         }
         (None, None) if ctx.lacks_memory => return Err(CommandError::OUT_OF_MEMORY),
         _ => {
-            recount_as_miss(ctx, head.is_some());
+            recount_as_miss(ctx, key, head);
             begin_without_value(&mut ctx.reply, b"miss");
         }
     }
@@ -407,11 +408,15 @@ fn describe_lease(
 }
 
 /// The store counts a hit for any key that exists, also for an entry without a value.
-fn recount_as_miss(ctx: &mut Context<'_>, key_exists: bool) {
-    if key_exists {
-        ctx.keys.tally.hits -= 1;
-        ctx.keys.tally.misses += 1;
-    }
+fn recount_as_miss(ctx: &mut Context<'_>, key: &[u8], head: Option<Head>) {
+    let cause = match head.map(|head| head.kind) {
+        None => return,
+        Some(TOMBSTONE) => Cause::Deleted,
+        // The key of a lease has replaced whatever was known.
+        Some(LOADING) => Cause::Unknown,
+        Some(_) => Cause::Expired,
+    };
+    ctx.keys.count_as_miss(key, cause);
 }
 
 /// Another caller is loading. This one looks again when the key changes, or the lease or its own patience ends.

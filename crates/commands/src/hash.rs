@@ -72,7 +72,7 @@ fn expire_named<'a>(
     if removed > 0 {
         ctx.keys.tally.expired_members += removed as u64;
         ctx.keys.signal(key, EventClass::Hash, "hexpired");
-        ctx.keys.remove_if_empty(key);
+        ctx.keys.remove_if_all_expired(key);
         let mut words: Vec<&[u8]> = vec![b"HDEL", key];
         words.extend(gone.iter().map(Vec::as_slice));
         ctx.effects.replicate_before(&words);

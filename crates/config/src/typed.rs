@@ -143,6 +143,8 @@ config! {
     key_groups: KeyGroups = "key-groups",
     /// Keys looked at for each eviction.
     maxmemory_samples: u32 = "maxmemory-samples",
+    /// Whether removals of keys and the causes of misses are recorded.
+    key_history: bool = "key-history",
     /// 0 to 100.
     maxmemory_eviction_tenacity: u32 = "maxmemory-eviction-tenacity",
     /// How strings are compressed in memory.

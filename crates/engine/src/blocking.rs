@@ -14,6 +14,7 @@ use larder_commands::rules::Undo;
 use larder_commands::{Args, Outcome};
 use larder_protocol::reply::{Reply, Version};
 use larder_protocol::response::{self, Value};
+use larder_store::key_history::{Author, Signature};
 use larder_store::keyspace::Located;
 use larder_store::sharded::Sharded;
 use larder_store::{DbIndex, Interest};
@@ -33,6 +34,8 @@ use crate::request::{OwnedArgs, Request, memory_of};
 pub struct Waiter {
     /// The client that waits.
     pub address: Address,
+    /// That client, as the history of keys names it if the command takes a last element.
+    pub author: Author,
     /// The command.
     pub entry: Entry,
     /// Its arguments.
@@ -330,7 +333,7 @@ impl Engine {
             self.host.answer(waiter, reply.to_vec());
         };
         let reserved = self.reserved_keys(waiter, key, ready);
-        let origin = Origin::Unblocked { key, reserved: &reserved };
+        let origin = Origin::Unblocked { key, reserved: &reserved, author: waiter.author };
         if !self.run_waiter(entry, db, version, args, origin, now, counts, rng, answer, ready) {
             // Nothing for it after all: it waits on, in its old place.
             waiter.ended.store(false, Ordering::Release);
@@ -422,7 +425,10 @@ impl Engine {
         if over {
             answer(execution.reply().written_since(0));
         }
-        execution.commit(counts, ready);
+        execution.commit_signed(counts, ready, || match origin {
+            Origin::Unblocked { author, .. } => Some(Signature::of(author)),
+            _ => None,
+        });
         over
     }
 }

@@ -11,6 +11,7 @@ use larder_commands::{
     CacheCounts, Command, CommandError, Context, Effects, Flags, KeyFilter, Outcome, Run,
 };
 use larder_protocol::reply::Reply;
+use larder_store::key_history::{Author, Signature};
 use larder_store::keyspace::Located;
 use larder_store::view::DeferredCounts;
 use larder_store::{DbIndex, ExpiryMode, View};
@@ -36,6 +37,8 @@ pub enum Origin<'k> {
         key: &'k [u8],
         /// Its other keys whose new elements are for clients that have waited longer.
         reserved: &'k [&'k [u8]],
+        /// Its client, for the history of keys.
+        author: Author,
     },
     /// A transaction. Its effects are journaled as one unit.
     Transaction,
@@ -290,6 +293,7 @@ impl<'e, 'a> Execution<'e, 'a> {
         let command = request.entry.command;
         let Run::Data(handler) = command.run else { return Err(misplaced(request)) };
         let before = context.keys.tally.changes();
+        context.keys.set_command(request.entry.own_number());
         let own = !matches!(origin, Origin::Import | Origin::Replay);
         context.keys.set_expiry_mode(match own {
             true => expiry_mode(engine, command),
@@ -332,10 +336,36 @@ impl<'e, 'a> Execution<'e, 'a> {
     }
 
     /// Journals what is left, counts the work, notifies the clients that watch, cache or wait for the changed keys, and
-    /// unlocks the slots.
+    /// unlocks the slots. The history of keys records none of the removals, so this is for work that only repeats or moves data.
     #[inline(always)]
     pub fn commit(&mut self, counts: &mut (impl Counts + ?Sized), ready: &mut Vec<Ready>) {
+        self.commit_signed(counts, ready, || None);
+    }
+
+    /// The same for a client's commands. `author` is called only if they have removed a key.
+    #[inline(always)]
+    pub fn commit_by(
+        &mut self,
+        counts: &mut (impl Counts + ?Sized),
+        ready: &mut Vec<Ready>,
+        author: impl FnOnce() -> Author,
+    ) {
+        self.commit_signed(counts, ready, || Some(Signature::of(author())));
+    }
+
+    /// The same with any signature, or none.
+    #[inline(always)]
+    pub fn commit_signed(
+        &mut self,
+        counts: &mut (impl Counts + ?Sized),
+        ready: &mut Vec<Ready>,
+        signature: impl FnOnce() -> Option<Signature>,
+    ) {
         let keys = &mut self.context.keys;
+        if keys.has_unsigned_removals() {
+            let is_in_script = self.origin == Origin::Script;
+            keys.sign_removals(signature().map(|it| Signature { is_in_script, ..it }));
+        }
         if self.unit.is_some()
             && let Some(unit) = self.unit.take()
         {

@@ -47,6 +47,12 @@ pub struct RegisteredCommand {
 }
 
 impl RegisteredCommand {
+    /// Position of the command itself in per-command statistics.
+    #[inline]
+    pub fn own_number(&self) -> usize {
+        self.number
+    }
+
     /// Position of a request in per-command statistics: its subcommand's, if it names one.
     #[inline]
     pub fn number(&self, args: Args<'_>) -> usize {

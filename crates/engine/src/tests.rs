@@ -95,6 +95,7 @@ impl Stage {
             let keys: Vec<_> = wait.keys.iter().map(|at| args.at(*at).to_vec()).collect();
             keys.iter().for_each(|key| execution.keys().set_interest(key, Interest::BLOCKED, true));
             engine.blocked.add(&Arc::new(Waiter {
+                author: Default::default(),
                 address: Address { worker: 0, token: client },
                 entry,
                 args: owned(args),

@@ -10,6 +10,7 @@ import { charts } from "./panels/charts.js";
 import { clients } from "./panels/clients.js";
 import { bigKeys, heavyKeys, hotKeys } from "./panels/keys.js";
 import { memory } from "./panels/memory.js";
+import { misses } from "./panels/misses.js";
 import { noLoss } from "./panels/no_loss.js";
 import { prefixes } from "./panels/prefixes.js";
 import { proxies } from "./panels/proxies.js";
@@ -30,7 +31,7 @@ import { shardsOf } from "./shards.js";
 
 /** @type {Panel[]} */
 const PANELS = [
-  verdict, zones, timeline, charts, clients, hotKeys, heavyKeys, bigKeys, memory, prefixes, slowCommands,
+  verdict, zones, timeline, charts, clients, hotKeys, heavyKeys, bigKeys, memory, prefixes, misses, slowCommands,
   noLoss, proxies, regions, storage, users, slots, kept, sizing, browser,
 ];
 

@@ -77,7 +77,10 @@ export interface PrefixRow {
   no_ttl_share: number | null;
   idle: { p50_below_seconds: number | null } | null;
   per_second?: { hits: number; misses: number; evictions: number };
+  miss_causes?: MissShares;
 }
+
+export type MissShares = Record<"expired" | "evicted" | "deleted" | "not_seen" | "unknown", number>;
 
 export interface Prefixes {
   prefixes: PrefixRow[];
@@ -148,6 +151,7 @@ export interface Status {
   denied: string[];
   details: Record<string, Details | undefined>;
   prefixes: Prefixes | null;
+  misses: { count: number; shares: MissShares; silent_nodes: number; advice: string } | null;
   events: TimelineEvent[];
   points: Point[];
 }

@@ -5,6 +5,7 @@ mod cell;
 mod link;
 mod search;
 mod value;
+mod why;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -30,6 +30,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "panels/kept.js": SCRIPT,
     "panels/keys.js": SCRIPT,
     "panels/memory.js": SCRIPT,
+    "panels/misses.js": SCRIPT,
     "panels/no_loss.js": SCRIPT,
     "panels/prefixes.js": SCRIPT,
     "panels/proxies.js": SCRIPT,
@@ -42,6 +43,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "panels/users.js": SCRIPT,
     "panels/value.js": SCRIPT,
     "panels/verdict.js": SCRIPT,
+    "panels/why.js": SCRIPT,
     "panels/zones.js": SCRIPT,
 };
 

@@ -160,7 +160,7 @@ impl Site {
                 };
                 read(&self.surveys, survey).await
             }
-            "/api/keys" | "/api/key" => self.browse(origin, request, admitted).await?,
+            "/api/keys" | "/api/key" | "/api/why" => self.browse(origin, request, admitted).await?,
             // A browser asks for a password only after a 401, which an open default user never gets on other paths.
             "/login" if admitted.viewer.proof() != Proof::Password => refuse(Refusal::NeedsLogin),
             "/login" => {
@@ -194,9 +194,12 @@ impl Site {
         let (host, uri) = (Arc::clone(&self.host), request.uri.clone());
         let browse = move || {
             let browser = Browser::new(&*host, &admitted, local, uri.query().unwrap_or_default());
-            match browser
-                .and_then(|it| if uri.path() == "/api/key" { it.key() } else { it.search() })
-            {
+            let answer = browser.and_then(|it| match uri.path() {
+                "/api/key" => it.key(),
+                "/api/why" => it.why(),
+                _ => it.search(),
+            });
+            match answer {
                 Ok(body) => found(JSON, Some(body)),
                 Err(Problem::Request(reason)) => text(StatusCode::BAD_REQUEST, &reason),
                 Err(Problem::Permission(reason)) => text(StatusCode::FORBIDDEN, &reason),

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use larder_admin::keys::printable;
+use larder_admin::misses::Misses;
 use larder_admin::{Access, Address, Pool, Survey, Value};
 use larder_cluster::NodeId;
 use serde::Serialize;
@@ -43,6 +44,7 @@ struct Status<'s> {
     denied: Vec<String>,
     details: BTreeMap<String, Details>,
     prefixes: Option<Prefixes>,
+    misses: Option<Misses>,
     events: Vec<Merged>,
     /// The end of the charts.
     points: Vec<Point>,
@@ -93,6 +95,7 @@ pub(crate) fn read(host: &dyn Host, pools: &Pools, request: &Request) -> Option<
         denied: denied.map(|question| details::command_name(question)).collect(),
         details: details.collect(),
         prefixes: Prefixes::new(&survey, &samples.collect::<Vec<_>>(), viewer),
+        misses: Misses::of(survey.states.values().filter_map(|state| state.info.as_ref())),
         events,
         points: charts::recent(&survey, pasts(), request),
     };

@@ -1,6 +1,7 @@
 //! The state of one client, in two parts. A [`session::Session`] is what commands see and change, and needs no socket. A
 //! [`connection::Connection`] carries a session's requests and replies. Neither runs a command.
 
+pub mod author;
 pub mod codec;
 pub mod connection;
 pub mod depends;

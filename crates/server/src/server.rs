@@ -192,6 +192,9 @@ impl Server {
             sources,
             listeners,
         };
+        if config.cluster_enabled {
+            server.node.engine.keyspace.record_history_of(larder_base::SlotSet::new(), now());
+        }
         server.configure(config);
         server
     }
@@ -232,6 +235,8 @@ impl Server {
         let maxmemory = usize::try_from(maxmemory).unwrap_or(usize::MAX);
         self.node.maxmemory.store(maxmemory, Ordering::Release);
         self.configure_working_memory(&config);
+        let size = usize::try_from(config.maxmemory).unwrap_or(usize::MAX);
+        self.node.engine.keyspace.configure_history(config.key_history.then_some(size), now);
         let maxclients = usize::try_from(config.maxclients).unwrap_or(usize::MAX);
         self.maxclients.store(maxclients, Ordering::Release);
         let busy_after_ms = u64::try_from(config.busy_reply_threshold).unwrap_or(0);

@@ -359,6 +359,7 @@ fn keep_running(
             save::tick(&**server);
             data_folder::tick(&**server);
             server.node.key_stats.tick(crate::system::clock::Instant::now());
+            server.node.engine.keyspace.history().review(crate::system::clock::now());
             server.busy_clients.tick(crate::system::clock::now());
             if server.replication.kept.load(Ordering::Acquire) {
                 server.node.keep_backlog(&server.node.config());

@@ -65,6 +65,8 @@ pub enum Account {
     Cursors,
     /// Values on their way to or from the storage tier.
     Storage,
+    /// The records of removed keys and of misses.
+    KeyHistory,
     /// The list of changed keys for replicas.
     ChangedKeys,
     /// Writes that replicas or the AOF have yet to take.

@@ -7,6 +7,7 @@
 
 mod counting;
 mod evictable;
+mod history;
 mod placement;
 pub mod subscribers;
 pub mod tags;
@@ -193,6 +194,7 @@ pub struct Keyspace {
     adaptive: Adaptive,
     sampler: Sampler,
     reads: Reads,
+    history: crate::key_history::KeyHistory,
     /// The heat of an encoded record has risen.
     heated: AtomicBool,
 }
@@ -227,6 +229,7 @@ impl Keyspace {
             adaptive: Adaptive::default(),
             sampler: Sampler::default(),
             reads: Reads::default(),
+            history: Default::default(),
             heated: AtomicBool::new(false),
         }
     }

@@ -11,6 +11,7 @@ pub mod expendable;
 pub mod expiry;
 mod flushed;
 pub mod kept;
+pub mod key_history;
 pub mod keyspace;
 mod lock;
 mod note;

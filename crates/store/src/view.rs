@@ -12,6 +12,7 @@ mod counts;
 mod edit;
 mod fast_get;
 mod hashes;
+mod history;
 mod items;
 mod json;
 mod listing;
@@ -47,6 +48,7 @@ pub use self::walk::{SLOT_BITS, ScanLimits};
 use crate::cold::Unreadable;
 use crate::eviction::sampling::Access;
 use crate::expiry;
+use crate::key_history::Reason;
 use crate::keyspace::subscribers::KeyChange;
 use crate::keyspace::{DbIndex, Interest, Keyspace, Located, SlotData, SlotGuard};
 use crate::record::{Readable, Record, RecordMut, RecordRef};
@@ -144,6 +146,7 @@ pub struct View<'k> {
     missed: Option<(DbIndex, u16)>,
     /// See [`View::count_at_end`].
     uncounted: counts::Uncounted,
+    unsigned: history::Unsigned,
     expiry_mode: ExpiryMode,
     /// The command's keys, located already.
     hints: SmallVec<[Hint; 1]>,
@@ -247,6 +250,7 @@ impl<'k> View<'k> {
             patience: None,
             missed: None,
             uncounted: counts::Uncounted::default(),
+            unsigned: history::Unsigned::default(),
             expiry_mode: if keyspace.is_passive() { ExpiryMode::Hide } else { ExpiryMode::Delete },
             hints: SmallVec::new(),
             hinted: Cell::new(0),
@@ -515,7 +519,9 @@ impl<'k> View<'k> {
             }
             None => {
                 self.tally.misses += 1;
-                self.sample(self.locate(key).hash, || Some(Access::Miss));
+                let hash = self.locate(key).hash;
+                self.sample(hash, || Some(Access::Miss));
+                self.note_miss(hash, key);
                 self.notify(key, EventClass::KeyMiss, "keymiss");
                 None
             }
@@ -532,15 +538,6 @@ impl<'k> View<'k> {
         {
             sampler.note(self.settings, self.db, hash, self.now, access);
         }
-    }
-
-    fn expire(&mut self, spot: Spot, key: &[u8]) {
-        let impact = self.impact;
-        self.remove_at(spot);
-        self.impact = impact;
-        self.tally.expired += 1;
-        self.tell_gone(key, self.settings.lazily.expired);
-        self.signal(key, EventClass::Expired, "expired");
     }
 
     #[inline(always)]
@@ -646,8 +643,9 @@ impl<'k> View<'k> {
         Some(Spot { guard, place, hash: at.hash })
     }
 
-    fn remove_at(&mut self, spot: Spot) {
+    fn remove_at(&mut self, spot: Spot, key: &[u8], reason: Reason) {
         let record = self.take_at(spot);
+        self.note_removal(spot.hash, key, reason);
         self.note_departure(spot, record.as_ref(), false);
         self.discard(record);
     }

@@ -1,5 +1,12 @@
 //! The sums that the tree keeps for each prefix. Each key enters with a weight: the number of keys that it stands for.
 
+use crate::misses::{Cause, Shares};
+
+/// The causes of a prefix are unknown while their 95 % margin is wider than this.
+const CAUSE_MARGIN_MAX: f64 = 0.1;
+/// They are also unknown with fewer misses.
+const MISSES_MIN: f64 = 20.0;
+
 /// The upper bounds of the classes of idle times, in seconds. A last class holds all longer times.
 pub const IDLE_BOUNDS: [u64; 7] = [10, 60, 600, 3600, 6 * 3600, 86_400, 7 * 86_400];
 
@@ -39,6 +46,8 @@ pub(super) struct Figures {
     pub hits: f64,
     pub misses: f64,
     pub evictions: f64,
+    /// A second sample of the misses, in the order of [`Cause::ALL`].
+    pub causes: [Estimate; Cause::ALL.len()],
 }
 
 /// A Horvitz-Thompson estimate of a total, with its variance for keys that are drawn independently.
@@ -101,7 +110,24 @@ impl Figures {
         }
     }
 
+    pub fn of_miss(cause: Cause, weight: f64) -> Figures {
+        let estimate =
+            |it| if it == cause { Estimate::of(1.0, weight) } else { Estimate::default() };
+        Figures { samples: 1, causes: Cause::ALL.map(estimate), ..Figures::default() }
+    }
+
+    /// `None` with too few samples.
+    pub fn miss_causes(&self) -> Option<Shares> {
+        let mut all = Estimate::default();
+        self.causes.iter().for_each(|cause| all.add(*cause));
+        // The margin of a share of one half, which is the widest.
+        let margin = ratio(0.98 * all.variance.sqrt(), all.total);
+        Shares::of(self.causes.map(|cause| cause.total))
+            .filter(|_| all.total >= MISSES_MIN && margin <= CAUSE_MARGIN_MAX)
+    }
+
     pub fn add(&mut self, other: &Figures) {
+        self.causes.iter_mut().zip(other.causes).for_each(|(sum, misses)| sum.add(misses));
         self.samples += other.samples;
         self.sampled_keys += other.sampled_keys;
         self.keys.add(other.keys);

@@ -9,6 +9,7 @@ use larder_base::sort::CompactSort;
 use super::figures::{Figures, IDLE_BOUNDS, ratio};
 use super::pattern::wildcard;
 use super::tree::{Node, SIBLINGS_MAX, Tree};
+use crate::misses::Shares;
 
 /// A prefix with a smaller share in the whole is shown without its children.
 const EXPANDED_SHARE_MIN: f64 = 0.01;
@@ -75,6 +76,9 @@ pub struct Row {
     /// Hits, misses and evictions; `None` if none was counted in the whole cache.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub per_second: Option<Rates>,
+    /// Why reads miss; `None` with too few samples.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub miss_causes: Option<Shares>,
 }
 
 /// How long keys have not been used. A bound is one of [`IDLE_BOUNDS`], or `None` for more than the last of them.
@@ -207,6 +211,7 @@ impl Row {
             idle: Idle::of(&figures.idle),
             lower_bound: false,
             per_second: has_events.then_some(Rates { hits, misses, evictions }),
+            miss_causes: figures.miss_causes(),
         }
     }
 }

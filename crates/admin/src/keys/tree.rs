@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::figures::{Event, Figures, Measured};
 use super::pattern::{segments, wildcard};
+use crate::misses::Cause;
 
 /// A tree with more nodes is folded to half as many. A node takes about 400 bytes.
 pub(super) const NODES_MAX: usize = 50_000;
@@ -36,6 +37,11 @@ impl Tree {
     /// Counts an event that stands for `rate` events a second.
     pub fn add_event(&mut self, db: u32, name: &[u8], event: Event, rate: f64) {
         self.add(db, name, &Figures::of_event(event, rate));
+    }
+
+    /// Counts the cause of a miss that stands for `weight` misses. It adds nothing to the rate of misses.
+    pub fn add_miss(&mut self, db: u32, name: &[u8], cause: Cause, weight: f64) {
+        self.add(db, name, &Figures::of_miss(cause, weight));
     }
 
     fn add(&mut self, db: u32, name: &[u8], figures: &Figures) {

@@ -25,6 +25,8 @@ fn all_forms_become_host_and_port() {
             "geo create x=redis://:p,q@a,b:2 y=c:3",
             "create --login-url=redis://:p,q@a x=a:6379,b:2 y=c:3",
         ),
+        ("why user:1000 -p 1", "user:1000 127.0.0.1:1"),
+        ("why a@b redis://a/2", "--login-url=redis://a/2 --db=2 a@b a:6379"),
         ("top redis://a", "--login-url=redis://a a:6379"),
         ("cli -cp 1 set -h redis://a", "--url=127.0.0.1:1 -c set -h redis://a"),
         ("cli a:1 -3 get b:2", "--url=a:1 -3 get b:2"),

@@ -31,7 +31,7 @@ pub fn draw(fleet: &Fleet, width: usize, height: usize, has_styles: bool) -> Vec
     let wrong = wrong(fleet);
     let mut tail: Vec<Line> = Vec::new();
     // Servers come first where the screen is low, then what is wrong, then keys and commands.
-    for part in [wrong, keys, slow_commands(fleet)] {
+    for part in [wrong, keys, slow_commands(fleet), super::misses::lines(fleet)] {
         if head.len() + rows.len() + tail.len() + part.len() < height {
             tail.extend(part);
         }

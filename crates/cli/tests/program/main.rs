@@ -129,5 +129,6 @@ mod value_compression;
 mod ways_to_start;
 mod whole_cluster;
 mod whole_slots;
+mod why;
 mod workers;
 mod working_memory;

@@ -30,6 +30,12 @@ pub(super) static ROWS: &[Row] = &[
         "Groups of keys, one on each line. Those with `keep` are never evicted, and the strings of those that end in `evict` need no TTL to be evicted. CONFIG SET replaces all lines.",
     ),
     Row::new(
+        "key-history",
+        Kind::Bool,
+        "yes",
+        "Records why keys were removed and why reads miss, in 0.2 % of maxmemory and at least 1 MiB.",
+    ),
+    Row::new(
         "maxmemory-samples",
         Kind::Integer(1, INT),
         "5",

@@ -6,6 +6,7 @@ import * as format from "../format.js";
 import { loginButton } from "../login.js";
 import { addressOf, isBrowsing, nameOfKey, place } from "../place.js";
 import { facts, value } from "./value.js";
+import { askWhy, explanation, whyLink } from "./why.js";
 
 /** @import { Child, FoundKeys, KeyValue, Panel, Status } from "../types" */
 
@@ -17,7 +18,7 @@ const KEY_PARAMETERS = ["db", "key", "from", "full"];
 
 /** @type {(FoundKeys & { id: string, isBusy: boolean, error: unknown }) | null} */
 let search = null;
-/** @type {{ id: string, key: KeyValue | null, readAt: number, error: unknown } | null} */
+/** @type {{ id: string, key: KeyValue | null, readAt: number, error: unknown, why?: string[] | null } | null} */
 let opened = null;
 /** @type {Map<string, string | null>} The cursor before each page that the viewer has reached from there. */
 const earlierPages = new Map();
@@ -128,6 +129,7 @@ async function open(wanted, redraw) {
   } catch (error) {
     [own.key, own.error] = [null, error];
   }
+  own.why = own.key?.kind === "none" || own.error instanceof Refusal ? await askWhy(name, rest.db) : null;
   own.readAt = Date.now();
   redraw();
 }
@@ -177,6 +179,7 @@ function found() {
       { class: "actions" },
       wanted.cursor !== undefined && page(before === undefined ? "First page" : "Previous page", before ?? null),
       cursor !== null && !isBusy && !error && page("Next page", cursor),
+      !isBusy && !keys[0]?.is_exact && whyLink(wanted),
     ),
   );
 }
@@ -189,6 +192,7 @@ function details() {
   /** @type {Child} */
   let content = error ? problem(error) : empty("Reading…");
   if (key) content = key.kind === "none" ? empty("This key does not exist.") : [facts(key, readAt), value(key)];
+  if (opened.why) content = [error ? problem(error) : null, explanation(opened.why)];
   const action = (/** @type {string} */ label, /** @type {Record<string, string>} */ data) => html("button", { type: "button", ...data }, label);
   const isWhole = key?.text && !key.is_partial && (typeof key.text === "string" || !key.text.is_cut);
   const actions = [action("Read again", { "data-again": "" }), action("Copy name", { "data-copy": "name" }), isWhole ? action("Copy value", { "data-copy": "value" }) : null];

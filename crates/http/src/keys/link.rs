@@ -166,7 +166,7 @@ fn redirect(error: &Error) -> Option<(Address, bool)> {
     Some((Address::new(host, port.parse().ok()?), is_asking))
 }
 
-fn problem(error: &Error) -> Problem {
+pub fn problem(error: &Error) -> Problem {
     match error.reply().and_then(|reply| reply.strip_prefix("NOPERM ")) {
         Some(reason) => Problem::Permission(format!("{reason}.")),
         None => Problem::Node(format!("{error}.")),

@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use larder_admin::keys::{Breakdown, Event, Measured, Tree, is_unexplained};
+use larder_admin::misses::Cause;
 use larder_admin::replies::{field, items, text};
 use larder_admin::{Info, Survey, Value};
 use larder_cluster::NodeId;
@@ -88,6 +89,11 @@ impl Prefixes {
                     tree.add_event(entry.db.into(), &entry.name, event, weight / seconds);
                 }
             }
+            for entry in visible("miss-causes") {
+                if let Some((cause, weight)) = entry.miss() {
+                    tree.add_miss(entry.db.into(), &entry.name, cause, weight);
+                }
+            }
         }
         let mut breakdown = tree.breakdown(LEVELS);
         let found = breakdown.total.bytes;
@@ -134,6 +140,12 @@ impl<'r> Entry<'r> {
             has_ttl: whole(has_ttl)? == 1,
             idle_seconds: whole(idle),
         })
+    }
+
+    /// The cause of a miss, and the number of misses that it stands for.
+    fn miss(&self) -> Option<(Cause, f64)> {
+        let [name, weight, ..] = self.figures else { return None };
+        Some((Cause::ALL.into_iter().find(|cause| cause.name() == text(name))?, number(weight)?))
     }
 
     /// The event, and the number of events that it stands for.

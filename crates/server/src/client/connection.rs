@@ -133,6 +133,7 @@ impl Client {
             && self.session.modes.sequence.intercept(args, &mut self.session.out);
         if is_handled && let Some(sender) = Sender::named_by(args) {
             self.session.sender = Some(Box::new(sender));
+            self.session.author.forget();
         }
         is_handled
     }

@@ -23,6 +23,7 @@ use larder_protocol::reply::{Reply, Version};
 use larder_store::DbIndex;
 use larder_store::view::HeldSlots;
 
+use super::author::KnownAuthor;
 use super::depends::Depends;
 use super::dialect::Audience;
 use super::names::Names;
@@ -70,6 +71,8 @@ pub struct Session {
     pub version: Version,
     /// CLIENT SETNAME.
     pub name: Vec<u8>,
+    /// How the history of keys names the client. Whoever changes its user, name or sender resets this.
+    pub author: KnownAuthor,
     /// CLIENT SETINFO.
     pub lib: (Vec<u8>, Vec<u8>),
     /// What decides its dialect of search and JSON.
@@ -458,6 +461,7 @@ impl Session {
             db: DbIndex(0),
             version: Version::Resp2,
             name: Vec::new(),
+            author: KnownAuthor::default(),
             lib: (Vec::new(), Vec::new()),
             audience: Audience::default(),
             multi: None,
@@ -547,6 +551,13 @@ impl Session {
         self.login.cleared = None;
         self.login.is_limited = !user.is_unlimited();
         self.login.user = Some(user);
+        self.author.forget();
+    }
+
+    /// Gives the client a name, or none with an empty one.
+    pub fn set_name(&mut self, name: Vec<u8>) {
+        self.name = name;
+        self.author.forget();
     }
 
     /// Changes which requests the session may send.

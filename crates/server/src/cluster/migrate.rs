@@ -16,6 +16,7 @@ use larder_engine::reporting::Ready;
 use larder_persist::rdb::NoteOptions;
 use larder_protocol::encode::encode_command;
 use larder_protocol::reply::{Reply, Version};
+use larder_store::key_history::{Reason, Signature};
 use larder_store::{DbIndex, ExpiryMode, Interest, View};
 use parking_lot::MutexGuard;
 
@@ -278,7 +279,14 @@ impl<'m> Migration<'m> {
         let mut execution =
             Execution::begin(server.engine(), Origin::Server, Caller::NONE, reply, &mut rng, view);
         let result = work(&mut execution);
-        execution.commit(&mut applier_state.stats, &mut ready);
+        // A key that moves with its slot is not gone.
+        let is_gone = !server.cluster().is_on() || {
+            let (table, keyspace) = (server.cluster().table(), &server.engine().keyspace);
+            let mut slots = moving.iter().map(|one| keyspace.routing_slot_of(self.db, one.key));
+            slots.any(|slot| !table.migrating.contains_key(&slot.get()))
+        };
+        let signature = || is_gone.then(|| Signature::default().because(Reason::Migrated));
+        execution.commit_signed(&mut applier_state.stats, &mut ready, signature);
         drop(execution);
         if !ready.is_empty() {
             if server.cluster().is_on() {

@@ -177,6 +177,9 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
             .for_each(|slot| server.node().key_stats.slots.forget(slot));
     }
     flush_forwarded_caches(server, states, &table);
+    // While a slot moves key by key, the other node removes some of its keys.
+    let leaving: SlotSet = table.migrating.keys().copied().filter_map(Slot::new).collect();
+    server.engine().keyspace.record_history_of(table.own_slots.difference(&leaving), now());
     let gained = gained(&server.cluster().table(), &table);
     let gains_home =
         gained.contains(Slot::HOME) && !server.engine().keyspace.unsharded().is_empty();
@@ -213,6 +216,7 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
 /// Tells clients that a database has changed its kind, and so may be on other nodes now. In the exclusive section.
 pub fn reroute_databases(server: &dyn ClusterHost, states: &mut Others<'_>) {
     server.engine().keyspace.tags().refuse_loads_in(&SlotSet::all());
+    server.engine().keyspace.begin_history(now());
     for state in states.iter_mut() {
         for client in state.clients.iter_mut().filter_map(|place| place.client.as_deref_mut()) {
             redirect_waiting(server, client);

@@ -314,7 +314,7 @@ fn set_name(call: &mut Call<'_, '_, '_>, name: &[u8]) -> Result<(), CommandError
     if !valid_name(name) {
         return Err(BAD_NAME);
     }
-    call.session.name = name.to_vec();
+    call.session.set_name(name.to_vec());
     super::operator::review(call.runner.server, call.session);
     call.reply().ok();
     Ok(())

@@ -266,7 +266,7 @@ fn hello(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
         ));
     }
     if let Some(name) = name {
-        call.session.name = name;
+        call.session.set_name(name);
         operator::review(call.runner.server, call.session);
     }
     call.session.version = version;
@@ -343,7 +343,7 @@ fn reset(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     session.subscriptions = Default::default();
     session.db = DbIndex(0);
     session.version = Version::Resp2;
-    session.name.clear();
+    session.set_name(Vec::new());
     session.modes.operator = None;
     session.modes.reply_mode = ReplyMode::On;
     session.modes.no_touch = false;

@@ -15,6 +15,7 @@ use larder_commands::rules::{Forwarding, Route, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_forward::gather::{Answer, Step};
 use larder_http::timeline::Event;
+use larder_store::key_history::MASS_KEYS_MIN;
 
 use self::sweep::Sweep;
 use super::all_slots;
@@ -31,9 +32,6 @@ pub const CHECK: &[u8] = b"CHECK";
 
 /// A part then answers with the slots that it has finished, so that `forward-timeout` does not limit the size of a database.
 const PART_TIME: Duration = Duration::from_millis(250);
-
-/// An invalidation that deletes fewer keys of a node is everyday work.
-const MASS_KEYS_MIN: u64 = 100;
 
 const DELETES: Draft = Command {
     flags: Flags::WRITE.or(Flags::NOSCRIPT).or(Flags::NO_MULTI),

@@ -16,6 +16,7 @@ use crate::server::masks::Masks;
 use crate::server::users::may_see_key;
 use crate::system::clock::Instant;
 use crate::telemetry::big_keys::{RANGE_SLOTS, SampledKey, Sizes};
+use crate::telemetry::commandlog::shortened_argument;
 use crate::telemetry::key_events::{Kind, SAMPLE_MAX};
 
 /// The most entries in a list of keys or slots.
@@ -95,8 +96,13 @@ fn samples(call: &mut Call<'_, '_, '_>, keys: usize, events: usize) {
     let recent = server.node.key_stats.events.read(events, Instant::now());
     server.node.key_stats.hot.serve_events(true);
 
+    let history = server.node.engine.keyspace.history();
+    let misses = history.is_on().then(|| history.named.read(events, call.runner.now));
+    let misses: Vec<_> =
+        misses.into_iter().flatten().map(|it| (shortened_argument(&it.name), it)).collect();
+
     let mut reply = call.reply();
-    reply.map(5);
+    reply.map(6);
     reply.bulk(b"key-weight");
     match &sample {
         Some(sample) => reply.double(sample.population as f64 / drawn.len().max(1) as f64),
@@ -124,6 +130,19 @@ fn samples(call: &mut Call<'_, '_, '_>, keys: usize, events: usize) {
                 Kind::Eviction => b"eviction",
             });
             reply.integer(event.weight.try_into().unwrap_or(i64::MAX));
+        },
+    );
+    reply.bulk(b"miss-causes");
+    sight.list(
+        &mut reply,
+        (&misses, usize::MAX),
+        |(name, miss)| (miss.db, name),
+        |reply, (_, miss), name| {
+            reply.array(4);
+            reply.bulk(name);
+            reply.count(miss.db.0.into());
+            reply.bulk(miss.cause.name().as_bytes());
+            reply.integer(miss.weight.try_into().unwrap_or(i64::MAX));
         },
     );
 }

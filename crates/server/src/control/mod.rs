@@ -13,6 +13,7 @@ mod docs;
 mod forwarding;
 mod functions;
 pub mod invalidation;
+mod key_history;
 pub mod key_stats;
 pub mod latency;
 mod lone_primary;
@@ -62,6 +63,7 @@ fn waiter(
 ) -> Arc<Waiter> {
     let waiter = Arc::new(Waiter {
         address: Address { worker: call.runner.worker, token: call.token },
+        author: Default::default(),
         entry,
         args: request::owned(args),
         db: call.session.db,

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use larder_base::rng::Rng;
-use larder_commands::{CommandError, Run};
+use larder_commands::{CommandError, Flags, Run};
 use larder_protocol::Reply;
 use larder_store::View;
 
+use crate::client::author::identity;
 use crate::client::session::Session;
 use crate::dispatch::listings;
 use crate::dispatch::runner::Call;
@@ -78,7 +79,9 @@ impl<'c> Locked<'c> {
         for message in call.postponed.take().filter(|_| !*is_cut_off).into_iter().flatten() {
             server.node.engine.journal.append_stream_only(&message);
         }
-        execution.commit(call.runner.stats, call.runner.ready);
+        let (session, now) = (&*call.session, call.runner.now);
+        let author = || identity!(session).author(&server.node.engine.keyspace, now);
+        execution.commit_by(call.runner.stats, call.runner.ready, author);
         if *is_cut_off {
             // A blocked client must not get an element that no copy has.
             call.runner.ready.clear();
@@ -132,6 +135,11 @@ pub fn run_alone(call: &mut Call<'_, '_, '_>, request: &Request<'_>, part: Part)
             Part::OfTransaction | Part::Whole => (Origin::Transaction, Copies::All),
         };
         let listable = listings::filter_for(server, session, request);
+        // The execution borrows the whole session, so it cannot be asked afterwards.
+        let author = match entry.command.flags.has(Flags::WRITE) {
+            true => identity!(session).author(&server.node.engine.keyspace, call.runner.now),
+            false => Default::default(),
+        };
         let mut execution = begin(server, session, origin, view, call.runner.rng);
         execution.set_copies(copies);
         execution.set_listable(listable);
@@ -139,7 +147,7 @@ pub fn run_alone(call: &mut Call<'_, '_, '_>, request: &Request<'_>, part: Part)
         if let (Some(unit), Some(whole)) = (execution.take_unit(), &mut call.transaction) {
             whole.add(unit, execution.keys().db());
         }
-        execution.commit(call.runner.stats, call.runner.ready);
+        execution.commit_by(call.runner.stats, call.runner.ready, || author);
         return failed;
     }
     let db = call.session.db;

@@ -7,8 +7,10 @@ use larder_commands::rules::{Forwarding, Merge, Replay, Rules, Special, Touches}
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_http::timeline::{Event, Kind};
 use larder_store::DbIndex;
+use larder_store::key_history::Reason;
 
 use super::config::config;
+use crate::client::author::identity;
 use crate::client::session::{PortRole, Via};
 use crate::config::REDIS_VERSION;
 use crate::dispatch::runner::{Call, ControlCommand};
@@ -203,7 +205,11 @@ pub(super) fn flush(
     let at_once = args.is(1, "SYNC");
     let mut removed = 0;
     for &db in &flushed {
-        removed += databases::flush_unshared(server, db, call.runner.now, at_once);
+        let keys = databases::flush_unshared(server, db, call.runner.now, at_once);
+        if keys > 0 {
+            record_mass_removal(call, db, Reason::Flushed);
+        }
+        removed += keys;
         if records_each {
             record::record_request(server.node.engine.effect_log(), db, Args::new(&[b"FLUSHDB"]));
         }
@@ -241,6 +247,12 @@ pub(super) fn flush(
     Ok(())
 }
 
+/// Tells the history of keys that the client has removed the keys of a database.
+fn record_mass_removal(call: &Call<'_, '_, '_>, db: DbIndex, reason: Reason) {
+    let (keyspace, now) = (&call.runner.server.node.engine.keyspace, call.runner.now);
+    keyspace.history().record_mass(db, reason, identity!(call.session).author(keyspace, now), now);
+}
+
 /// Saves at once if that can be: a transaction must be over before, and others that take snapshots leave room.
 fn save_flushed(call: &mut Call<'_, '_, '_>) {
     let (server, dirty) = (call.runner.server, super::persistence::modifications(call));
@@ -275,6 +287,9 @@ fn swapdb(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
     }
     [a, b].into_iter().for_each(|db| server.node.engine.import_guards.note_write(db, None));
     databases::swap(&server.node.engine, a, b, call.runner.now, call.runner.ready);
+    if a != b {
+        [a, b].into_iter().for_each(|db| record_mass_removal(call, db, Reason::Swapped));
+    }
     call.runner.stats.dirty += 1;
     let event = Event::new(Kind::Flush, format!("Databases {} and {} were swapped.", a.0, b.0));
     server.note_event(event.by(change_log::cause(call.session)));

@@ -10,9 +10,9 @@ use larder_commands::rules::Secrets;
 use larder_engine::registry::Registry;
 
 use super::{
-    acl, client, cluster, command, connection, debug, functions, invalidation, key_stats, latency,
-    memory, migrate, modules, observe, persistence, pubsub, regions, replication, scripting,
-    search, sentinel, server, settings, transactions,
+    acl, client, cluster, command, connection, debug, functions, invalidation, key_history,
+    key_stats, latency, memory, migrate, modules, observe, persistence, pubsub, regions,
+    replication, scripting, search, sentinel, server, settings, transactions,
 };
 use crate::dispatch::runner::{ControlCommand, ControlTable};
 use crate::server::CommandSet;
@@ -30,6 +30,7 @@ pub fn commands() -> impl Iterator<Item = &'static ControlCommand> {
         modules::COMMANDS,
         functions::COMMANDS,
         invalidation::COMMANDS,
+        key_history::COMMANDS,
         key_stats::COMMANDS,
         latency::COMMANDS,
         memory::COMMANDS,

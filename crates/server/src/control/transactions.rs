@@ -14,6 +14,7 @@ use larder_protocol::reply::Reply;
 use larder_script::Extent;
 use larder_store::{ExpiryMode, Interest, View};
 
+use crate::client::author::identity;
 use crate::client::queued::Queued;
 use crate::client::session::{Multi, Session};
 use crate::control::nested::{self, Locked, Part, run_alone};
@@ -396,7 +397,9 @@ fn run_data<'v>(
     }
     // The view knows keys by their addresses, and those of the last command are freed.
     execution.keys().begin_command(std::iter::empty());
-    execution.commit(call.runner.stats, call.runner.ready);
+    let (session, now) = (&*call.session, call.runner.now);
+    let author = || identity!(session).author(&engine.keyspace, now);
+    execution.commit_by(call.runner.stats, call.runner.ready, author);
 }
 
 /// Whether a watched key changed since: one that was there then and is due by now counts as changed, even where what is

@@ -14,6 +14,7 @@ use larder_engine::registry::Entry;
 use larder_engine::request::owned;
 use larder_persist::rdb::{DumpError, restore_unsummed};
 use larder_protocol::reply::{Reply, Version};
+use larder_store::key_history::Author;
 use larder_store::keyspace::Located;
 use larder_store::{DbIndex, INLINE_TEXT_MAX, Interest, Settings, View};
 
@@ -23,6 +24,7 @@ use super::recorder::CompletedCommand;
 use super::runner::{Call, CommandRunner, ControlTable};
 use super::{fetching, forwarding, gates, limits, long, queue, routing, subcommands};
 use crate::blocking::Waiter;
+use crate::client::author::identity;
 use crate::client::connection::Connection;
 use crate::client::flow::Wait;
 use crate::client::session::{ReplyMode, Running, Session, Via};
@@ -420,10 +422,11 @@ impl CommandRunner<'_> {
         }
         if let Ok(larder_commands::Outcome::Wait(wait)) = &outcome {
             let at = Address { worker: self.worker, token };
+            let author = identity!(session).author(keyspace, self.now);
             let waiter = waiter(
                 db,
                 session.version,
-                at,
+                (at, author),
                 self.connection.as_deref(),
                 request,
                 wait,
@@ -432,7 +435,8 @@ impl CommandRunner<'_> {
             enqueue(&server.node.engine, execution.keys(), &waiter);
             session.waiting = Some(waiter);
         }
-        execution.commit(self.stats, self.ready);
+        execution
+            .commit_by(self.stats, self.ready, || identity!(session).author(keyspace, self.now));
         if let Some(wait) = missed {
             return Err(Retry::After(wait));
         }
@@ -518,7 +522,7 @@ fn explain_refusal(engine: &Engine, command: &Command, args: Args<'_>) {
 fn waiter(
     db: DbIndex,
     version: Version,
-    address: Address,
+    (address, author): (Address, Author),
     connection: Option<&Connection>,
     request: &Request<'_>,
     wait: &larder_commands::Wait,
@@ -538,6 +542,7 @@ fn waiter(
     });
     Arc::new(Waiter {
         address,
+        author,
         entry,
         args: wait.args.clone().unwrap_or_else(|| owned(args)),
         db,

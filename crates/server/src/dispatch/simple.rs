@@ -11,6 +11,7 @@ use larder_protocol::reply::Reply;
 use super::admission::{OneKey, Pass};
 use super::audit::Audit;
 use super::running::caller;
+use crate::client::author::identity;
 use crate::client::session::Session;
 use crate::execution::{Execution, Origin};
 use crate::request::Request;
@@ -87,7 +88,8 @@ impl<'r> SimpleRun<'r> {
             Ok(Outcome::Wait(_wait)) => unreachable!("a simple command never blocks"),
             Err(_error) => true,
         };
-        self.execution.commit(stats, ready);
+        let author = || identity!(session).author(&server.node.engine.keyspace, self.now);
+        self.execution.commit_by(stats, ready, author);
         Some(has_failed)
     }
 

@@ -78,6 +78,7 @@ pub fn flush_all(server: &dyn DurabilityHost, now: Millis, at_once: bool) -> u64
     let numbers =
         (0..server.engine().keyspace.databases()).filter_map(|number| u8::try_from(number).ok());
     let keys = numbers.map(|number| flush(server, DbIndex(number), now, at_once)).sum();
+    server.engine().keyspace.history().begin(now, keys > 0);
     tell_flushed(server.engine());
     keys
 }

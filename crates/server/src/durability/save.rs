@@ -343,6 +343,7 @@ pub fn reload(
             );
         }
     }
+    server.engine().keyspace.history().begin(crate::system::clock::now(), true);
     super::region_state::keeping_settings(server.node(), || load(server, Due::Skip)).map(drop)
 }
 

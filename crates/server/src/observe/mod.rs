@@ -17,6 +17,7 @@ pub mod memcached;
 pub mod memory;
 pub mod metric;
 pub mod metrics;
+mod miss_causes;
 mod modules;
 mod no_loss;
 pub mod past;
@@ -123,6 +124,7 @@ pub fn reset(call: &mut Call<'_, '_, '_>) {
     server.node.key_stats.slots.reset();
     server.cluster.tell(larder_cluster::membership::Event::ResetStats);
     server.node.evictions.reset();
+    server.node.engine.keyspace.history().reset_counts();
     server.node.budget.reset();
     server.node.ledger.waits.store(0, Ordering::Relaxed);
     server.tier.get().into_iter().for_each(|tier| tier.counts.reset());

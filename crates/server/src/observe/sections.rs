@@ -4,8 +4,8 @@ use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
     caching, definitions, exposure, forwarding, lists, long_requests, memcached, memory, metrics,
-    modules, no_loss, persistence, proxies, regions, replication, search, settings, shards, sizing,
-    storage, turns, unevictable, upkeep, users, working_memory,
+    miss_causes, modules, no_loss, persistence, proxies, regions, replication, search, settings,
+    shards, sizing, storage, turns, unevictable, upkeep, users, working_memory,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -71,7 +71,13 @@ pub const SECTIONS: &[Section] = &[
     section(
         "Stats",
         Shown::Usually,
-        &[&metrics::STATS, &caching::CACHING, &forwarding::FORWARDING, &memcached::MEMCACHED],
+        &[
+            &metrics::STATS,
+            &miss_causes::MISS_CAUSES,
+            &caching::CACHING,
+            &forwarding::FORWARDING,
+            &memcached::MEMCACHED,
+        ],
     ),
     section(
         "Replication",

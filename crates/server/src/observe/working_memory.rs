@@ -91,6 +91,12 @@ pub const WORKING_MEMORY: &[Metric] = &[
         |s| of(s, Account::Storage),
     ),
     Metric::gauge(
+        "mem_working_key_history",
+        Bytes,
+        "Bytes of the records of removed keys and of misses.",
+        |s| of(s, Account::KeyHistory),
+    ),
+    Metric::gauge(
         "mem_working_changed_keys",
         Bytes,
         "Bytes of the list of changed keys for replicas.",

@@ -12,6 +12,7 @@ use larder_engine::journal::Mode;
 use larder_protocol::encode::encode_command;
 use larder_regions::Settings;
 use larder_store::DbIndex;
+use larder_store::key_history::{Author, Reason};
 
 use super::file::{self, Saved};
 use super::host::{Claim, RegionHost};
@@ -122,6 +123,9 @@ pub(super) fn drop_keys(node: &Node, db: DbIndex, is_chosen: impl Fn(&[u8]) -> b
             node.engine.journal.append(db, &effect);
         }
         effect.clear();
+    }
+    if count > 0 {
+        node.engine.keyspace.history().record_mass(db, Reason::Region, Author::default(), now());
     }
     count
 }

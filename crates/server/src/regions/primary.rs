@@ -20,6 +20,7 @@ use larder_regions::{
     Head, Invalidations, Malformed, Mark, Marks, Mode, Received, SlotMap, Slots, Stamp, State,
     key_of,
 };
+use larder_store::key_history::{Reason, Signature};
 use larder_store::{DbIndex, ExpiryMode, View};
 use parking_lot::MutexGuard;
 
@@ -237,6 +238,7 @@ impl<'s> Primary<'s> {
             effects.clear();
             effects.shrink_to(64 << 10);
         }
+        keys.sign_removals(Some(Signature::default().because(Reason::Region)));
         state.stats.count(&keys.tally);
         reporting::publish_changes(server.engine(), &mut keys, 0, &mut ready);
         if !ready.is_empty() {
@@ -260,7 +262,8 @@ impl<'s> Primary<'s> {
         is_chosen: impl Fn(&[u8]) -> bool,
     ) -> Result<(), LinkError> {
         let keys = self.server.engine().keyspace.keys_in_slot(db, slot, usize::MAX);
-        keys.iter().filter(|key| is_chosen(key)).try_for_each(|key| self.delete_cached(db, key))
+        let mut chosen = keys.iter().filter(|key| is_chosen(key));
+        chosen.try_for_each(|key| self.delete_cached(db, key, true))
     }
 
     /// Each of these slots in each database of the group.
@@ -303,8 +306,13 @@ impl<'s> Primary<'s> {
         })
     }
 
-    /// Deletes a key here only, if it has an `invalidate` prefix.
-    fn delete_cached(&mut self, db: DbIndex, key: &[u8]) -> Result<(), LinkError> {
+    /// Deletes a key here only, if it has an `invalidate` prefix. The history of keys gets one record for all keys of a mass removal.
+    fn delete_cached(
+        &mut self,
+        db: DbIndex,
+        key: &[u8],
+        is_part_of_mass: bool,
+    ) -> Result<(), LinkError> {
         let engine = self.server.engine();
         if !engine.regions.settings.is_cached(db.0, key) {
             return Ok(());
@@ -312,7 +320,12 @@ impl<'s> Primary<'s> {
         encode_command(&mut self.effects, &[&b"UNLINK"[..], key]);
         self.change(db, key, |keys, _| {
             keys.set_expiry_mode(ExpiryMode::Keep);
-            keys.delete(key);
+            if keys.delete(key) && is_part_of_mass {
+                let signature = Signature { is_part_of_mass, ..Signature::default() };
+                let history = engine.keyspace.history();
+                history.record_mass(db, Reason::Invalidated, signature.author, keys.now());
+                keys.sign_removals(Some(signature));
+            }
             if engine.restrictions.has(Restriction::ImportGuard) {
                 engine.import_guards.note_write(db, Some(key));
             }

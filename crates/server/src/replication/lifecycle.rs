@@ -45,6 +45,7 @@ pub fn begin(server: &Arc<dyn ReplicationHost>) -> std::io::Result<()> {
                 server.engine().journal.append_raw(database, &[]);
             }
         }
+        server.engine().keyspace.begin_history(crate::system::clock::now());
         server.engine().restrictions.set(Restriction::Loading, false);
         server.refresh_pause();
     });

@@ -152,6 +152,7 @@ fn lead_as(server: &dyn ReplicationHost, id: ReplicationId) {
     // What a copy that failed left behind is in no log: it begins anew.
     let anew = (!was_synced).then(|| server.engine().journal.end());
     server.set_journal(Mode::Own, anew);
+    server.engine().keyspace.begin_history(crate::system::clock::now());
     keep_history(server);
     // They learn the new name of the history when they come back.
     replication.replicas.close_all();

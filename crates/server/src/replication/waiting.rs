@@ -142,6 +142,7 @@ mod tests {
         let waits = &server.replication.waits;
         let [timed_out, departed] = [1, 2].map(|token| {
             let waiter = Arc::new(Waiter {
+                author: Default::default(),
                 address: larder_engine::pubsub::Address { worker: 0, token },
                 entry: server.node.engine.registry.find(b"get").unwrap(),
                 args: Default::default(),

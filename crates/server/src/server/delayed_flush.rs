@@ -3,6 +3,7 @@
 use larder_commands::Args;
 use larder_http::timeline::Event;
 use larder_store::DbIndex;
+use larder_store::key_history::{Author, Reason};
 
 use super::Server;
 use crate::durability::{databases, record};
@@ -29,6 +30,8 @@ pub fn tick(server: &Server) {
             return;
         }
         let keys = databases::flush_unshared(server, DbIndex(0), now(), false);
+        let history = server.node.engine.keyspace.history();
+        history.record_mass(DbIndex(0), Reason::Flushed, Author::default(), now());
         server.note_event(Event::flush(Some(0), keys));
         databases::tell_flushed(&server.node.engine);
         record::record_request(

@@ -55,6 +55,7 @@ impl Server {
         ledger.set(Account::Transit, node.mail_bytes() + self.cluster.queued_bytes());
         ledger.set(Account::Tracking, tracking);
         ledger.set(Account::Scripts, scripts);
+        ledger.set(Account::KeyHistory, engine.keyspace.history().memory());
         ledger.set(Account::TlsSessions, session_memory::used());
         ledger.set(Account::Storage, self.tier.read_bytes() + self.tier.write_bytes());
         ledger.set(Account::ChangedKeys, engine.changed.memory());

@@ -94,7 +94,7 @@ impl View<'_> {
         if self.at(spot).and_then(RecordRef::cold_address) != Some(address) {
             return false;
         }
-        self.remove_at(spot);
+        self.remove_at(spot, key, crate::key_history::Reason::Damaged);
         self.tell_gone(key, false);
         self.signal(key, EventClass::Generic, "del");
         true

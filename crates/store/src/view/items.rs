@@ -38,11 +38,13 @@ impl Keyspace {
     ) -> FastRead {
         let Some(mut data) = self.try_lock(db, at.slot) else { return FastRead::Declined };
         let Some(place) = data.table.find(at.hash, key) else {
-            return if self.observed() || self.sampler().has(at.hash) {
-                FastRead::Declined
-            } else {
-                FastRead::Miss
-            };
+            if self.observed() || self.sampler().has(at.hash) {
+                return FastRead::Declined;
+            }
+            if self.history().is_on() {
+                self.note_miss(db, at.hash, key);
+            }
+            return FastRead::Miss;
         };
         let record = data.table.at(place);
         let note = record.note().unwrap_or_default();

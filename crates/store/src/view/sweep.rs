@@ -6,6 +6,7 @@ use smallvec::SmallVec;
 
 use super::{EventClass, ExpiryMode, GoneMembers, Impact, Spot, View, is_due, locked, wake};
 use crate::expiry::{self, Calendar, Due, Tick};
+use crate::key_history::Reason;
 use crate::keyspace::SlotData;
 use crate::keyspace::subscribers::KeyChange;
 use crate::table::{Place, Table};
@@ -177,6 +178,15 @@ impl View<'_> {
         }
     }
 
+    fn expire(&mut self, spot: Spot, key: &[u8]) {
+        let impact = self.impact;
+        self.remove_at(spot, key, Reason::Expired);
+        self.impact = impact;
+        self.tally.expired += 1;
+        self.tell_gone(key, self.settings.lazily.expired);
+        self.signal(key, EventClass::Expired, "expired");
+    }
+
     pub(super) fn expire_unless_kept(&mut self, spot: Spot, key: &[u8]) {
         match self.at(spot).is_some_and(|record| self.keyspace.keeps_due(self.db, record)) {
             true => self.has_met_hidden = true,
@@ -201,6 +211,10 @@ impl View<'_> {
         self.raise(guard, place, KeyChange::Removed, Impact::Changed);
         let record = locked(&mut self.guards, guard).2.table.remove(place);
         self.count_hash(record.as_ref(), -1);
+        if self.is_recorded() {
+            let hash = self.keyspace.hasher().hash(record.key());
+            self.note_removal(hash, record.key(), Reason::Expired);
+        }
         self.tally.expired += 1;
         self.tell_gone(record.key(), self.settings.lazily.expired);
         self.signal(record.key(), EventClass::Expired, "expired");
@@ -258,7 +272,7 @@ impl View<'_> {
                 });
             }
             self.signal(key, EventClass::Hash, "hexpired");
-            if self.remove_if_empty(key) {
+            if self.remove_if_all_expired(key) {
                 return;
             }
         }

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::eviction::sampling::Access;
 use crate::expiry;
+use crate::key_history::Reason;
 use crate::keyspace::subscribers::KeyChange;
 use crate::keyspace::tags::names::is_tagged;
 use crate::note::Note;
@@ -74,10 +75,19 @@ impl View<'_> {
 
     /// Removes the key if its collection is empty, and reports `del`. True if it did.
     pub fn remove_if_empty(&mut self, key: &[u8]) -> bool {
+        self.remove_empty(key, Reason::Emptied)
+    }
+
+    /// The same for a hash that has just lost the fields that were due.
+    pub fn remove_if_all_expired(&mut self, key: &[u8]) -> bool {
+        self.remove_empty(key, Reason::FieldsExpired)
+    }
+
+    fn remove_empty(&mut self, key: &[u8], reason: Reason) -> bool {
         let Some(spot) = self.live(key) else { return false };
         let empty = self.at(spot).and_then(RecordRef::value).is_some_and(|value| value.is_empty());
         if empty {
-            self.remove_at(spot);
+            self.remove_at(spot, key, reason);
             self.notify(key, EventClass::Generic, "del");
         }
         empty
@@ -88,7 +98,7 @@ impl View<'_> {
     pub fn remove_expired_hash(&mut self, key: &[u8], len: usize) {
         self.tally.expired_members += len as u64;
         self.signal(key, EventClass::Hash, "hexpired");
-        if self.remove(key) {
+        if self.remove_for(key, Reason::FieldsExpired) {
             self.notify(key, EventClass::Generic, "del");
         }
     }
@@ -290,15 +300,21 @@ impl View<'_> {
         // An entry on disk is found by its key, so a stub cannot take another one.
         self.warm(spot).ok()?;
         self.preserve_shared(spot);
+        self.note_removal(spot.hash, key, Reason::Renamed);
         Some(self.take_preserved(spot))
     }
 
     /// Removes a live key; big values are freed by the background.
     pub fn remove(&mut self, key: &[u8]) -> bool {
+        self.remove_for(key, Reason::Deleted)
+    }
+
+    #[inline(always)]
+    fn remove_for(&mut self, key: &[u8], reason: Reason) -> bool {
         // With more memory, a key that is not here might be.
         self.sample(self.locate(key).hash, || Some(Access::Delete));
         let Some(spot) = self.live(key) else { return false };
-        self.remove_at(spot);
+        self.remove_at(spot, key, reason);
         true
     }
 
@@ -341,6 +357,7 @@ impl View<'_> {
             return None;
         }
         let record = self.take_at(spot);
+        self.note_removal(spot.hash, key, Reason::Evicted);
         self.note_departure(spot, record.as_ref(), true);
         let bytes = record.as_ref().memory_usage();
         self.discard(record);

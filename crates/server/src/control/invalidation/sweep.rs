@@ -8,10 +8,12 @@ use larder_commands::cache::selection::{Selection, is_write_queue, keeps_shared}
 use larder_commands::{Args, CommandError};
 use larder_engine::restrictions::Restriction;
 use larder_protocol::{Reply, Version};
+use larder_store::key_history::{MASS_KEYS_MIN, Reason, Signature};
 use larder_store::keyspace::Located;
 use larder_store::keyspace::tags::{GROUP_SLOTS, Invalidated, Position};
 use larder_store::{ExpiryMode, RecordRef, View};
 
+use crate::client::author::identity;
 use crate::client::flow::Wait;
 use crate::control::all_slots::slot_of_pattern;
 use crate::dispatch::outcome::Retry;
@@ -136,7 +138,7 @@ impl Sweep {
                     return Ok(());
                 }
                 // An empty slot is locked too: the deletion of its last key may not be in the journal yet.
-                self.deleted += unlink(call, slot.get(), |view| {
+                self.deleted += unlink(call, slot.get(), self.deleted, |view| {
                     // UNLINK expires the keys that are due, and tells the replicas.
                     view.set_expiry_mode(ExpiryMode::Keep);
                     let matches = |it: RecordRef<'_>| {
@@ -160,7 +162,7 @@ impl Sweep {
                         found.truncate(start);
                         return Ok(());
                     }
-                    self.deleted += unlink(call, last, |view| {
+                    self.deleted += unlink(call, last, self.deleted, |view| {
                         let tagged = found.drain(start..).filter(|at| index.has_any(tags, *at));
 
                         tagged.filter_map(|at| view.key_at(at).map(<[u8]>::to_vec)).collect()
@@ -179,9 +181,11 @@ impl Sweep {
 }
 
 /// Locks a slot, deletes the keys that `select` finds there, and returns how many existed. `select` is not called if the slot is busy.
+/// The sweep has deleted `earlier` keys so far.
 fn unlink(
     call: &mut Call<'_, '_, '_>,
     slot: u16,
+    earlier: i64,
     select: impl FnOnce(&mut View<'_>) -> Vec<Vec<u8>>,
 ) -> Result<i64, CommandError> {
     let (mut out, mut ready, db) = (Vec::new(), Vec::new(), call.session.db);
@@ -210,7 +214,16 @@ fn unlink(
     let mut execution = Execution::begin(engine, origin, caller, reply, &mut rng, || view);
     execution.keys().begin_command(request.keys.iter().map(|key| (key.name, key.at)));
     let outcome = execution.call(&request, &mut ready);
-    execution.commit(runner.stats, &mut ready);
+    // One record stands for the rest of a large invalidation, which would otherwise push all others out of the history.
+    let all = call.session.totals.invalidated + earlier.unsigned_abs() + keys.len() as u64;
+    let author = identity!(call.session).author(&engine.keyspace, runner.now);
+    let is_part_of_mass = all > MASS_KEYS_MIN;
+    if is_part_of_mass {
+        engine.keyspace.history().record_mass(db, Reason::Invalidated, author, runner.now);
+    }
+    let signature = Signature { is_part_of_mass, ..Signature::of(author) };
+    let signature = || Some(signature.because(Reason::Invalidated));
+    execution.commit_signed(runner.stats, &mut ready, signature);
     drop(execution);
     if !ready.is_empty() {
         server.node.serve_ready(&mut ready, runner.now, runner.stats, runner.rng);

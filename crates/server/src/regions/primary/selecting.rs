@@ -4,6 +4,7 @@ use larder_base::{Slot, glob};
 use larder_regions::link::LinkError;
 use larder_regions::{Invalidations, Selector, Slots, key_of};
 use larder_store::DbIndex;
+use larder_store::key_history::MASS_KEYS_MIN;
 use larder_store::keyspace::tags::{GROUP_SLOTS, Position};
 
 use super::Primary;
@@ -64,7 +65,7 @@ fn delete_tagged(
     slots: &Slots,
 ) -> Result<(), LinkError> {
     let (engine, index) = (server.engine(), server.engine().keyspace.tags());
-    let tags = index.invalidate(db, &[name]);
+    let (tags, mut count) = (index.invalidate(db, &[name]), 0);
     for group in (0..).step_by(GROUP_SLOTS.into()).map_while(Slot::new) {
         let mut position = Some(Position::default());
         while let Some(from) = position {
@@ -74,7 +75,8 @@ fn delete_tagged(
                 let view = engine.keyspace.view_slots(&engine.settings, db, &[at.slot], now());
                 let key = view.key_at(at).filter(|_| index.has_any(&tags, at)).map(<[u8]>::to_vec);
                 drop(view);
-                key.map_or(Ok(()), |key| data.delete_cached(db, &key))?;
+                count += 1;
+                key.map_or(Ok(()), |key| data.delete_cached(db, &key, count > MASS_KEYS_MIN))?;
             }
         }
     }

@@ -60,6 +60,11 @@ impl Accounts {
         self.catalog.find(b"keystats").is_some_and(|id| user.root().names_argument(id, b"masked"))
     }
 
+    /// Whether a user may ask what became of a key that it may not read. Only the rule `+keyhistory|any` itself grants that.
+    pub fn may_ask_about_any_key(&self, user: &User) -> bool {
+        self.catalog.find(b"keyhistory").is_some_and(|id| user.root().names_argument(id, b"any"))
+    }
+
     /// Whether the user may see the addresses and names of clients.
     pub fn may_list_clients(&self, user: &User) -> bool {
         self.may_run_any(user, &["client|list"])

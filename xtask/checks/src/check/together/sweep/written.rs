@@ -60,6 +60,7 @@ const LINES: &[(&str, Check, &str)] = &[
     ("exec", Exact, "MULTI ; EXEC"),
     ("fcall", Exact, "FUNCTION LOAD REPLACE $LIBRARY ; FCALL read 1 $K0"),
     ("fcall_ro", Exact, "FUNCTION LOAD REPLACE $LIBRARY ; FCALL_RO read 1 $K0"),
+    ("keyhistory", Answered, "KEYHISTORY 0 none"),
     // Definitions belong to the whole server, so these leave none behind for other cases.
     ("cache.invalidate", Exact, "CACHE.INVALIDATE MATCH {none}*"),
     ("cache.invalidate", Answered, "CACHE.INVALIDATE TAGS none"),

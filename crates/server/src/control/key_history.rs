@@ -1,0 +1,214 @@
+//! KEYHISTORY: what this node knows about the removal of one key. It is never redirected, because a former primary may know what the
+//! present one does not. `larder why` and the key browser ask all nodes, and join their answers.
+
+use larder_base::Slot;
+use larder_base::time::Millis;
+use larder_cluster::routing::{ClusterState, DownReason};
+use larder_commands::cache::contents::Contents;
+use larder_commands::rules::{Rules, Special};
+use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_engine::registry::Registry;
+use larder_http::timeline::Sight;
+use larder_protocol::reply::Reply;
+use larder_store::key_history::{Reason, Removal};
+use larder_store::{DbIndex, ExpiryMode, Text, View};
+
+use crate::dispatch::rights::note_missing_keys;
+use crate::dispatch::runner::{Call, ControlCommand};
+use crate::server::Server;
+use crate::server::users::may_read_key;
+
+/// The most flushes and large invalidations in a reply.
+const MASS_REMOVALS_MAX: usize = 3;
+/// The head of a cache entry lies within so many bytes.
+const ENTRY_START_BYTES: usize = 256;
+
+/// The rows.
+pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
+    Command {
+        name: "keyhistory",
+        arity: 3,
+        since: "0.8.0",
+        flags: Flags::NOSCRIPT.or(Flags::NO_MULTI).or(Flags::STALE),
+        categories: &["@read"],
+        complexity: "O(N) where N is the number of recorded removals.",
+        tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
+        summary: "Reports what this node knows about the removal of a key, for larder why.",
+        usage: "db name",
+        ..Command::control(Group::Generic).with(
+            Rules::LOCAL.and(Special::NamesKeys).and(Special::Reveals).stands_for(&["exists"]),
+        )
+    },
+    key_history,
+)];
+
+/// What this node is to a key's slot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Part {
+    /// Its only primary.
+    Owner,
+    /// One end of a move that goes key by key.
+    Moving,
+    Other,
+}
+
+impl Part {
+    fn of(server: &Server, slot: Slot) -> Part {
+        if server.replication.is_replica() {
+            return Part::Other;
+        }
+        if !server.cluster.is_on() {
+            return Part::Owner;
+        }
+        let table = server.cluster.table();
+        let is_moving = [&table.migrating, &table.importing].map(|it| it.contains_key(&slot.get()));
+        match table.state {
+            // A primary without its majority may have been replaced.
+            ClusterState::Down(reason) if reason != DownReason::SlotsUncovered => Part::Other,
+            _ if is_moving.contains(&true) => Part::Moving,
+            _ if table.is_own(slot) => Part::Owner,
+            _ => Part::Other,
+        }
+    }
+
+    fn name(self) -> &'static [u8] {
+        match self {
+            Part::Owner => b"owner",
+            Part::Moving => b"moving",
+            Part::Other => b"other",
+        }
+    }
+}
+
+/// A key that is still stored, even if it is due.
+struct Stored {
+    deadline: Option<Millis>,
+    /// Why a cache entry has no value.
+    absence: Option<&'static str>,
+}
+
+impl Stored {
+    fn of(view: &mut View<'_>, key: &[u8]) -> Option<Stored> {
+        view.set_expiry_mode(ExpiryMode::Keep);
+        let (deadline, is_cold) =
+            view.stored_record(key).map(|it| (it.deadline(), it.is_cold()))?;
+        let record = if is_cold { None } else { view.record(key) };
+        let absence = match record.and_then(|record| record.text_value()) {
+            Some(Text::Bytes(text)) => {
+                let start = text.get(..ENTRY_START_BYTES).unwrap_or(text);
+                Contents::of(start, 0).and_then(|entry| entry.absence)
+            }
+            _ => None,
+        };
+        Some(Stored { deadline, absence })
+    }
+}
+
+fn key_history(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let (server, key) = (call.runner.server, args.at(2));
+    let keyspace = &server.node.engine.keyspace;
+    let db = u8::try_from(args.i64(1)?).ok().filter(|db| usize::from(*db) < keyspace.databases());
+    let db = DbIndex(db.ok_or(CommandError::text("ERR DB index is out of range"))?);
+    let (sight, reads_key) = check_rights(call, db, key)?;
+
+    // The slot stays locked, so that the records belong to the state that is reported.
+    let mut view = None;
+    if !keyspace.is_empty(db) {
+        let Some(locked) = call.lock([(db, keyspace.locate(key))]) else { return Ok(()) };
+        view.insert(locked).select(db);
+    }
+    let (now, part) = (call.runner.now, Part::of(server, keyspace.routing_slot_of(db, key)));
+    let stored = view.as_mut().filter(|_| part != Part::Other).and_then(|it| Stored::of(it, key));
+    let mut answer = keyspace.history_of(db, key);
+    drop(view);
+    let due = stored.as_ref().and_then(|it| it.deadline).filter(|deadline| *deadline <= now);
+    if let Some(time) = due {
+        let (reason, is_in_script) = (Reason::Expired, false);
+        answer.removal =
+            Some(Removal { time, reason, command: None, is_in_script, client: None, port: 0 });
+        (answer.is_last, answer.mass_removals) = (true, Vec::new());
+    }
+
+    let registry = &server.node.engine.registry;
+    let mut reply = call.reply();
+    reply.map(9);
+    reply.bulk(b"role");
+    reply.bulk(part.name());
+    reply.bulk(b"now");
+    reply.integer(now.0);
+    reply.bulk(b"key");
+    match stored.filter(|_| due.is_none()) {
+        Some(Stored { deadline, absence }) => {
+            reply.map(2);
+            reply.bulk(b"ttl");
+            reply.integer(deadline.map_or(-1, |deadline| deadline.since(now)));
+            reply.bulk(b"note");
+            reply.bulk(absence.filter(|_| reads_key).unwrap_or_default().as_bytes());
+        }
+        None => reply.null(),
+    }
+    reply.bulk(b"recording");
+    reply.count(keyspace.history().is_on().into());
+    reply.bulk(b"since");
+    reply.integer(answer.since.0);
+    reply.bulk(b"reach");
+    reply.integer(answer.reach.0);
+    reply.bulk(b"removal");
+    match &answer.removal {
+        Some(removal) => write_removal(&mut reply, removal, registry, sight),
+        None => reply.null(),
+    }
+    reply.bulk(b"last");
+    reply.count(answer.is_last.into());
+    reply.bulk(b"mass-removals");
+    answer.mass_removals.truncate(MASS_REMOVALS_MAX);
+    reply.array(answer.mass_removals.len());
+    answer.mass_removals.iter().for_each(|it| write_removal(&mut reply, it, registry, sight));
+    Ok(())
+}
+
+/// Returns which parts of a client the caller may see, and whether it may read the key.
+fn check_rights(
+    call: &Call<'_, '_, '_>,
+    db: DbIndex,
+    key: &[u8],
+) -> Result<(Sight, bool), CommandError> {
+    let (server, users) = (call.runner.server, &call.runner.server.users);
+    let Some(user) = &call.session.login.user else {
+        return Ok((Sight { users: true, clients: true }, true));
+    };
+    let reads_key = may_read_key(user, Some(db), key);
+    if !reads_key && !users.may_ask_about_any_key(user) {
+        note_missing_keys(server, call.client(), key, call.runner.now);
+        return Err(CommandError::text("NOPERM No permissions to access a key"));
+    }
+    let sight = Sight { users: users.may_list_users(user), clients: users.may_list_clients(user) };
+    Ok((sight, reads_key))
+}
+
+/// A text that is unknown, or that the caller may not see, is empty.
+fn write_removal(reply: &mut Reply<'_>, removal: &Removal, registry: &Registry, sight: Sight) {
+    let row = registry.rows().iter().find(|(_, number)| Some(*number) == removal.command);
+    let user = removal.client.as_ref().filter(|_| sight.users).map(|client| &*client.user);
+    let client = removal.client.as_ref().filter(|_| sight.clients);
+    let address = client.map(|client| match removal.port {
+        0 => client.host.to_vec(),
+        port => [&*client.host, format!(":{port}").as_bytes()].concat(),
+    });
+    let texts = [
+        ("reason", Some(removal.reason.name().as_bytes())),
+        ("command", row.map(|(name, _)| name.as_bytes())),
+        ("user", user),
+        ("address", address.as_deref()),
+        ("name", client.map(|client| &*client.name)),
+    ];
+    reply.map(texts.len() + 2);
+    reply.bulk(b"time");
+    reply.integer(removal.time.0);
+    reply.bulk(b"script");
+    reply.count(removal.is_in_script.into());
+    for (field, text) in texts {
+        reply.bulk(field.as_bytes());
+        reply.bulk(text.unwrap_or_default());
+    }
+}
