@@ -44,7 +44,8 @@ test("on-call staff see all lists, but no value and no whole name", async () => 
   await shows(oncall, "#big-keys code", "product:(hidden");
   await shows(oncall, "#heavy-keys code", "(hidden");
   await shows(oncall, "#prefixes code", "session:*");
-  await shows(oncall, "#misses tr", "Whole cache");
+  await Promise.all(Array.from({ length: 300 }, (_, at) => shop.web.get(`product:${5000 + at}`)));
+  await shows(oncall, "#misses tr", /product:\*.*100%/);
   await shows(oncall, "#clients tr", /shop-web.*as default/);
   const text = await oncall.locator("main").innerText();
   assert.doesNotMatch(text, /needs the permission|product:\d|a secret/);
