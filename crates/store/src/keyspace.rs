@@ -7,6 +7,7 @@
 
 mod counting;
 mod evictable;
+mod history;
 mod placement;
 mod slots;
 pub mod subscribers;
@@ -203,6 +204,7 @@ pub struct Keyspace {
     adaptive: Adaptive,
     sampler: Sampler,
     reads: Reads,
+    history: crate::key_history::KeyHistory,
     /// The heat of an encoded record has risen.
     heated: AtomicBool,
 }
@@ -238,6 +240,7 @@ impl Keyspace {
             adaptive: Adaptive::default(),
             sampler: Sampler::default(),
             reads: Reads::default(),
+            history: Default::default(),
             heated: AtomicBool::new(false),
         }
     }
