@@ -72,7 +72,7 @@ storage-provider flash /tier
 {{- if not (include "larder.hasPassword" .) }}{{ $default = dict "rules" (print $rules " nopass") }}{{ end -}}
 {{- $all := merge (dict "default" $default) .Values.users -}}
 {{- with include "larder.oncallSecret" . -}}
-{{- $lists := "+info +client|setname +client|list +acl|users +latency|latest +latency|histogram +slowlog|get +slowlog|len +keystats +keystats|masked" -}}
+{{- $lists := "+info +client|setname +client|list +acl|users +latency|latest +latency|histogram +slowlog|get +slowlog|len +keystats +keystats|masked +keyhistory +keyhistory|any" -}}
 {{- $cluster := "+cluster|info +cluster|nodes +cluster|shards +cluster|getslotmigrations +cluster|roster" -}}
 {{- $_ := dict "rules" (printf "on %s %s" $lists $cluster) "existingSecret" . | set $all "oncall" -}}
 {{- end -}}
