@@ -154,9 +154,9 @@ fn write_keys(
 ) -> Result<(), SaveError> {
     let only = if let Scope::Only(only) = scope { Some(only) } else { None };
     // Without the notes of its region, no server would load the shadow database.
-    let has_stamps = snapshot.region_state.is_some();
+    let omits_shadow = snapshot.region_state.is_none() && server.engine().keyspace.has_shadow();
     let is_wanted = &|db: DbIndex, key: &[u8]| {
-        (has_stamps || db != DbIndex::SHADOW)
+        !(omits_shadow && db == DbIndex::SHADOW)
             && only.is_none_or(|only| only.contains(&KeyFingerprint::of(key)))
     };
     let (keyspace, sum) = (&server.engine().keyspace, &server.node().budget.staged);
