@@ -129,11 +129,12 @@ impl Sweep {
                     {
                         return None;
                     }
-                    let score = eviction::score(policy, bits, None, moment, settings);
-                    let is_due = scores.is_due(score) || admission.takes_all;
-                    if is_due && (admission.is_pinned)(keyspace.hasher().hash(record.key())) {
+                    // Its score must not raise the threshold, or writers that hold pins would wait for values that are never due.
+                    if (admission.is_pinned)(keyspace.hasher().hash(record.key())) {
                         return None;
                     }
+                    let score = eviction::score(policy, bits, None, moment, settings);
+                    let is_due = scores.is_due(score) || admission.takes_all;
                     *candidates += 1;
                     // A bucket of large values must not make a batch of any size.
                     if is_due && batch.len() < 2 * bytes {

@@ -135,6 +135,26 @@ fn a_value_that_changes_or_is_pinned_during_its_write_stays() {
     assert_eq!((view.take_unreadable(), view.is_cold(b"still")), (Some(Unreadable::Disk), true));
 }
 
+#[test]
+fn older_values_that_are_pinned_do_not_keep_a_newer_one_in_memory() {
+    let data = Fixture::with(&["old", "older"]);
+    let (later, now) = (Millis(100_000), Millis(200_000));
+    data.keyspace.view_all(&data.settings, DB, later).set_string(b"new", b"new", Deadline::None);
+    let new = data.keyspace.locate(b"new").hash;
+    let admission = Admission {
+        value_bytes_min: 1,
+        entry_bytes_max: usize::MAX,
+        lives_until: Millis(0),
+        takes_all: false,
+        is_pinned: &|hash| hash != new,
+    };
+    let (mut sweep, mut batch) = (Sweep::default(), Batch::default());
+    for _ in 0..2 {
+        sweep.gather(&data.keyspace, &data.settings, now, admission, &mut batch, 1 << 20);
+    }
+    assert_eq!(batch.entries().map(|entry| entry.key).collect::<Vec<_>>(), [b"new"]);
+}
+
 #[derive(Default)]
 struct Listener(Mutex<Vec<String>>);
 
