@@ -240,6 +240,10 @@ fn after_a_rescue_the_machines_that_have_returned_empty_are_replicas() {
     cluster[primary].ask("SET key kept");
     let others = [(primary + 1) % 3, (primary + 2) % 3];
     others.iter().for_each(|node| wipe(&folder, &mut cluster.nodes[*node]));
+    // While the survivor still has its lease, the first new node would replace its predecessor at once.
+    until("the survivor has no majority", || {
+        cluster[primary].ask("CLUSTER INFO").contains("cluster_state:fail")
+    });
     others.iter().for_each(|node| cluster.nodes[*node] = start(*node));
     until("the survivor knows the new nodes, and has no majority", || {
         let nodes = cluster[primary].ask("CLUSTER NODES");
