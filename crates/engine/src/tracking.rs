@@ -332,7 +332,7 @@ impl Tracking {
 
     /// How much there is to remember.
     pub fn figures(&self) -> Figures {
-        let prefixes = self.by_prefix.read().pairs();
+        let prefixes = self.by_prefix.read().prefixes();
         let sizes = self.keys.each().map(|keys| (keys.readers.len(), keys.items));
         let (keys, items) = sizes.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
         Figures { trackers: self.count.load(Ordering::Relaxed), keys, items, prefixes }

@@ -28,7 +28,7 @@ use self::misses::{Minute, Misses};
 pub use self::named::{NamedMiss, NamedMisses};
 use self::periods::{Mass, Periods};
 use self::rings::{Entry, Kind, Rings, Stamp};
-use crate::keyspace::DbIndex;
+use crate::db_index::DbIndex;
 use crate::lock::Brief;
 use crate::per_thread::Padded;
 

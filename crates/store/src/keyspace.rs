@@ -31,6 +31,7 @@ pub use self::slots::spare_slot_bytes;
 use self::slots::{DENSE_BYTES, Found, Slots};
 use self::subscribers::{BulkChange, Subscriber};
 use self::tags::Tags;
+pub use crate::db_index::DbIndex;
 use crate::eviction::adaptive::Adaptive;
 use crate::eviction::bits::Moment;
 use crate::eviction::giants::Giants;
@@ -44,16 +45,6 @@ use crate::sharded::ReadMostly;
 use crate::snapshot::{Aside, Lanes, Snapshots};
 use crate::table::Table;
 use crate::trash::Trash;
-
-/// A logical database, 0..16.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
-pub struct DbIndex(pub u8);
-
-impl DbIndex {
-    /// The hidden database with the stamps and tombstones of regions. Snapshots include it, but nothing in it expires or is
-    /// evicted, and [`Keyspace::databases`] does not count it. With 256 databases it is an ordinary one.
-    pub const SHADOW: DbIndex = DbIndex(u8::MAX);
-}
 
 /// The kinds of readers that want the changes in a slot, or in all slots (bits).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -475,6 +466,14 @@ impl Keyspace {
             let order = Ordering::Relaxed;
             db.0 == 0 || self.further_dense.compare_exchange(0, 1, order, order).is_ok()
         })
+    }
+
+    /// Frees a slot of a small database at once if it holds nothing. Its memory may exceed that of the key that was evicted from it.
+    #[inline]
+    pub fn free_if_unused(&self, db: DbIndex, slot: u16) {
+        if let Some(database) = self.database(db).filter(|it| it.slots.dense().is_empty()) {
+            database.slots.remove_if_vacant(slot);
+        }
     }
 
     /// Frees the unused slots of small databases. Large and busy ones get the dense form, for which all but the first may take

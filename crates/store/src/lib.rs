@@ -5,6 +5,7 @@ mod adoption;
 pub mod cold;
 pub mod compression;
 mod cursor;
+mod db_index;
 pub mod defragment;
 pub mod eviction;
 pub mod expendable;

@@ -36,6 +36,7 @@ fn many_listeners_hear_every_key_of_a_pipeline_in_few_messages() {
         listener
     };
     let mut listeners: Vec<Client> = (0..20).map(listen).collect();
+    assert_eq!(server.figure("tracking_total_prefixes"), 1);
     let keys = |name: &'static str| (0..KEYS).map(move |key| format!("front:{name}:{key}"));
     listeners[0].pipeline(keys("own").map(|key| format!("SET {key} value")));
     server.connect().pipeline(keys("other").map(|key| format!("SET {key} value")));
@@ -53,4 +54,25 @@ fn many_listeners_hear_every_key_of_a_pipeline_in_few_messages() {
         assert_eq!(heard, expected.collect());
         assert!(messages < KEYS, "{messages}");
     }
+}
+
+#[test]
+fn a_snapshot_has_the_last_of_256_databases() {
+    let server = larder().option("databases", 256).option("enable-debug-command", "yes").start();
+    let replies = server.connect().pipeline(["SELECT 255", "SET a 1", "DEBUG RELOAD", "GET a"]);
+    assert_eq!(replies[3], "1");
+}
+
+#[test]
+fn a_small_cache_with_many_databases_keeps_keys_and_takes_every_write() {
+    let server =
+        larder().args(&["--maxmemory", "10mb", "--maxmemory-policy", "allkeys-lru"]).start();
+    let mut client = server.connect();
+    for db in 0..16 {
+        client.ask(format!("SELECT {db}"));
+        for first in (0..5000).step_by(100) {
+            client.pipeline((first..first + 100).map(|key| format!("SET {key} 1")));
+        }
+    }
+    assert!((1..70_000).contains(&server.figure("evicted_keys")));
 }

@@ -18,19 +18,18 @@ pub(super) struct ByPrefix<T, S> {
     listeners: HashMap<Box<[u8]>, Listeners<T, S>>,
     /// The number of prefixes of each length. A key needs one lookup for each length.
     lengths: BTreeMap<usize, usize>,
-    pairs: usize,
 }
 
 impl<T, S> Default for ByPrefix<T, S> {
     fn default() -> ByPrefix<T, S> {
-        ByPrefix { listeners: HashMap::new(), lengths: BTreeMap::new(), pairs: 0 }
+        ByPrefix { listeners: HashMap::new(), lengths: BTreeMap::new() }
     }
 }
 
 impl<T, S: Default> ByPrefix<T, S> {
-    /// The number of pairs of a prefix and a listener.
-    pub(super) fn pairs(&self) -> usize {
-        self.pairs
+    /// The number of different prefixes.
+    pub(super) fn prefixes(&self) -> usize {
+        self.listeners.len()
     }
 
     pub(super) fn add(&mut self, prefix: &[u8], listener: &Arc<T>) {
@@ -42,7 +41,6 @@ impl<T, S: Default> ByPrefix<T, S> {
         *state = S::default();
         if let Err(at) = list.binary_search_by_key(&Arc::as_ptr(listener), Arc::as_ptr) {
             list.insert(at, Arc::clone(listener));
-            self.pairs += 1;
         }
     }
 
@@ -51,7 +49,6 @@ impl<T, S: Default> ByPrefix<T, S> {
         *state = S::default();
         let Ok(at) = list.binary_search_by_key(&Arc::as_ptr(listener), Arc::as_ptr) else { return };
         list.remove(at);
-        self.pairs -= 1;
         if !list.is_empty() {
             return;
         }
@@ -95,8 +92,8 @@ mod tests {
         index.remove(b"b:", &two);
         assert_eq!(found(&index, "abc"), [(0, 1), (1, 3)]);
         assert_eq!(found(&index, "b:1"), [(0, 1), (2, 1)]);
-        assert_eq!(index.pairs(), 4);
+        assert_eq!(index.prefixes(), 3);
         pairs.iter().for_each(|(prefix, listener)| index.remove(prefix.as_bytes(), listener));
-        assert!(index.pairs() == 0 && index.lengths.is_empty() && index.listeners.is_empty());
+        assert!(index.lengths.is_empty() && index.listeners.is_empty());
     }
 }

@@ -41,8 +41,7 @@ macro_rules! identity {
         $crate::client::author::Identity {
             known: &$session.author,
             user: $session.login.user.as_deref(),
-            address: ($session.via != $crate::client::session::Via::Link)
-                .then_some(&$session.remote.address),
+            address: (!$session.via.is_link()).then_some(&$session.remote.address),
             name: &$session.name,
             sender: $session.sender.as_deref(),
         }

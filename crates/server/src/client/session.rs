@@ -131,6 +131,13 @@ pub enum Via {
     Link,
 }
 
+impl Via {
+    /// Whether the connection is another node's, which forwards a client's requests.
+    pub fn is_link(self) -> bool {
+        self == Via::Link
+    }
+}
+
 /// Which requests a session's port takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PortRole {

@@ -412,10 +412,8 @@ impl CommandRunner<'_> {
         // One that locks slots as it goes has come to one that is held: what it answers lacks that.
         let missed = missed_by(execution.keys());
         let size = execution.reply().len() - start;
-        let is_too_large = session
-            .running
-            .reply_room
-            .is_some_and(|room| size > room && !exclusive && can_run_twice(request.entry));
+        let room = session.running.reply_room.filter(|room| size > *room && !exclusive);
+        let is_too_large = room.is_some() && can_run_twice(request.entry);
         if missed.is_some() || cold_keys.is_some() || is_too_large {
             execution.reply().truncate(start);
             execution.keys().forget_reads();

@@ -271,6 +271,8 @@ impl Server {
             }
             stats.count(&view.tally);
             reporting::publish_changes(&self.node.engine, &mut view, 0, ready);
+            drop(view);
+            keyspace.free_if_unused(victim.db, at.slot);
             if vain > 1000 {
                 found = false;
                 break;

@@ -10,7 +10,7 @@ use larder_base::time::Millis;
 use rustc_hash::FxBuildHasher;
 
 use super::rings::Rings;
-use crate::keyspace::DbIndex;
+use crate::db_index::DbIndex;
 
 const CAUSES: usize = 5;
 const MEMORY_MINUTES: u16 = 60;

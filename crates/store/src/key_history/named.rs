@@ -9,7 +9,7 @@ use larder_base::time::Millis;
 use parking_lot::Mutex;
 
 use super::Cause;
-use crate::keyspace::DbIndex;
+use crate::db_index::DbIndex;
 
 const MISSES_MAX: usize = 2048;
 const NAME_BYTES_MAX: usize = 160;

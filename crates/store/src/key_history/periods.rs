@@ -8,7 +8,7 @@ use larder_base::{Slot, SlotSet};
 use super::Reason;
 use super::authors::Author;
 use super::rings::Stamp;
-use crate::keyspace::DbIndex;
+use crate::db_index::DbIndex;
 
 const GAINS_MAX: usize = 8;
 const MASS_REMOVALS_MAX: usize = 128;

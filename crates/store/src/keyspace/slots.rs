@@ -5,7 +5,7 @@
 //! A sparse slot is removed or moved only while it is unlocked and no thread is on its way to it. Its memory then goes to a pool
 //! and never to the allocator, since a thread still reads a lock just after it has released it.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU32, AtomicUsize, Ordering};
 
@@ -189,6 +189,16 @@ impl Slots {
         let sparse = self.ranges().iter().filter_map(of_range).min();
         // The dense form comes second, because the slots may be moving there.
         self.dense.get().map_or(sparse, |dense| dense.due.iter().map(read).min())
+    }
+
+    /// Removes a slot if it holds nothing.
+    pub fn remove_if_vacant(&self, slot: u16) {
+        let Some(range) = self.ranges().get(usize::from(slot) / RANGE_SLOTS) else { return };
+        if let Entry::Occupied(entry) = range.lock().cells.entry(slot)
+            && entry.get().recycle_if_vacant()
+        {
+            entry.remove();
+        }
     }
 
     /// Removes the slots that hold nothing, of which `occupied` have keys. Returns whether the dense form would pay.
