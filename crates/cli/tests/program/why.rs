@@ -108,10 +108,11 @@ fn a_user_learns_only_what_its_rights_allow() {
         "DEL app:1 secret:gone",
         "ACL SETUSER app on >pass ~app:* %W~secret:* +@read",
         "ACL SETUSER all on >pass ~app:* +@all",
+        r#"ACL SETUSER selective on >pass ~app:* +@read "(~* +ping)""#,
         "ACL SETUSER oncall on >pass +info +acl|users +keyhistory +keyhistory|any",
     ]);
     let login = |user| ["--user", user, "-a", "pass"];
-    for user in ["app", "all"] {
+    for user in ["app", "all", "selective"] {
         let refusals = ["secret:gone", "secret:there", "secret:never"]
             .map(|key| said(&web.server, key, &login(user)).unwrap_err());
         assert!(refusals.iter().all(|it| *it == refusals[0] && it.contains("NOPERM")));

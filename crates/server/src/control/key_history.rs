@@ -13,10 +13,10 @@ use larder_protocol::reply::Reply;
 use larder_store::key_history::{Reason, Removal};
 use larder_store::{DbIndex, ExpiryMode, Text, View};
 
-use crate::dispatch::rights::note_missing_keys;
+use crate::dispatch::rights::{judge, note_missing_keys};
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::request::Request;
 use crate::server::Server;
-use crate::server::users::may_read_key;
 
 /// The most flushes and large invalidations in a reply.
 const MASS_REMOVALS_MAX: usize = 3;
@@ -177,7 +177,12 @@ fn check_rights(
     let Some(user) = &call.session.login.user else {
         return Ok((Sight { users: true, clients: true }, true));
     };
-    let reads_key = may_read_key(user, Some(db), key);
+    // One selector must grant both the key and a command that shows as much.
+    let (engine, words) = (&server.node.engine, [b"PTTL".as_slice(), key]);
+    let reads_key = engine.registry.find_recorded(b"pttl").is_some_and(|entry| {
+        let request = Request::resolve(&engine.keyspace, entry, Args::new(&words), None);
+        judge(user, &request, db).is_ok()
+    });
     if !reads_key && !users.may_ask_about_any_key(user) {
         note_missing_keys(server, call.client(), key, call.runner.now);
         return Err(CommandError::text("NOPERM No permissions to access a key"));
