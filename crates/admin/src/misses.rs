@@ -79,7 +79,7 @@ fn advice(shares: Shares, count: u64, is_young: bool) -> String {
         "There are too few misses for any advice.".to_owned()
     } else if unknown >= CURABLE_SHARE_MIN && unknown > curable {
         format!(
-            "It is not known yet what would help, because {} have no known cause, as after a restart, a failover or a flush.",
+            "It is not known yet what would help, because {} have no known cause, as on replicas, or after a restart, a failover or a flush.",
             part(unknown)
         )
     } else if curable >= CURABLE_SHARE_MIN && expired >= evicted {

@@ -296,13 +296,13 @@ impl KeyHistory {
     /// has seen all that it will ever hold.
     pub fn begin(&self, now: Millis, has_keys: bool) {
         self.periods.lock().begin(self.stamp_for_all(now));
-        self.each_shard(|shard| shard.misses.begin(Minute::of(now), has_keys));
+        self.each_shard(|shard| shard.misses.begin(shard.clock, has_keys));
     }
 
     /// Says which routing slots this node serves as their only primary. The records of a further slot are complete only from now on.
     pub fn serve(&self, slots: SlotSet, now: Millis, has_keys: bool) {
         if self.periods.lock().serve(slots, || self.stamp_for_all(now)) {
-            self.each_shard(|shard| shard.misses.begin(Minute::of(now), has_keys));
+            self.each_shard(|shard| shard.misses.begin(shard.clock, has_keys));
         }
     }
 
@@ -379,7 +379,7 @@ impl KeyHistory {
         periods.add(Mass { db, reason, author, stamp: self.stamp_for_all(now) });
         // An invalidation still reports each of its keys to the tables of misses.
         if reason != Reason::Invalidated {
-            self.each_shard(|shard| shard.misses.forget(db, Minute::of(now)));
+            self.each_shard(|shard| shard.misses.forget(db, shard.clock));
         }
     }
 

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use larder_base::time::Millis;
 use rustc_hash::FxBuildHasher;
 
-use super::rings::Rings;
+use super::rings::{Rings, Stamp};
 use crate::db_index::DbIndex;
 
 const CAUSES: usize = 5;
@@ -175,6 +175,8 @@ pub(super) struct Misses {
     widened: Minute,
     /// When keys of a database, or of all, were last removed unseen.
     blind_spots: Vec<(Option<DbIndex>, Minute)>,
+    /// No key was removed unseen after this, so a later entry of the rings is its key's last removal.
+    last_unseen: Stamp,
 }
 
 #[inline]
@@ -197,7 +199,7 @@ impl Misses {
         let buckets = bytes.saturating_sub(HOT_SETS * size_of::<HotSet>()) / BUCKET_BYTES;
         self.sample_max = (1 << buckets.clamp(1, BUCKETS_MAX).ilog2()) / 8 * 7;
         if bytes == 0 {
-            self.begin(self.minute, false);
+            self.begin(self.last_unseen, false);
         } else if self.sample.capacity() > self.sample_max {
             self.make_room();
         }
@@ -216,15 +218,18 @@ impl Misses {
     }
 
     /// Forgets all keys. `is_blind`: the server holds keys, so others may have been removed before.
-    pub fn begin(&mut self, minute: Minute, is_blind: bool) {
+    pub fn begin(&mut self, last_unseen: Stamp, is_blind: bool) {
+        let minute = Minute::of(last_unseen.time());
         let blind_spots = Vec::from_iter(is_blind.then_some((None, minute)));
         let (counts, sample_max) = (self.counts, self.sample_max);
-        *self = Misses { counts, minute, sample_max, blind_spots, ..Misses::default() };
+        *self =
+            Misses { counts, minute, sample_max, blind_spots, last_unseen, ..Misses::default() };
     }
 
     /// The keys of a database were removed without a note for each.
-    pub fn forget(&mut self, db: DbIndex, minute: Minute) {
-        self.minute = minute;
+    pub fn forget(&mut self, db: DbIndex, stamp: Stamp) {
+        let minute = Minute::of(stamp.time());
+        (self.minute, self.last_unseen) = (minute, stamp);
         self.sample.retain(|_, it| it.db != db);
         let hot = self.hot.iter_mut().flatten();
         hot.filter(|it| it.db == db).for_each(|it| *it = Hot::default());
@@ -367,9 +372,12 @@ impl Misses {
     #[cold]
     fn find_cause_of_hot(&mut self, db: DbIndex, hash: u64, rings: &Rings) -> Option<Cause> {
         let tag = tag_of(hash);
-        let recorded = || Some(rings.find(hash, SEARCH_DEPTH)?.1.reason().cause());
-        let cause = self.sampled_cause(db, tag);
-        let cause = cause.or_else(|| recorded().filter(|_| !self.is_blind(db)));
+        let recorded = || {
+            let (_, entry) = rings.find(hash, SEARCH_DEPTH)?;
+            let is_last = entry.stamp() > self.last_unseen || !self.is_blind(db);
+            is_last.then(|| entry.reason().cause())
+        };
+        let cause = self.sampled_cause(db, tag).or_else(recorded);
         let hot = self.hot.get_mut(set_of(hash))?.iter_mut().find(|it| it.tag == tag)?;
         hot.cause = cause.or(Some(Cause::Unknown));
         hot.cause

@@ -226,6 +226,21 @@ fn misses_are_unknown_for_an_hour_after_a_failover_or_a_flush() {
 }
 
 #[test]
+fn a_hot_key_that_is_deleted_after_a_flush_has_that_cause() {
+    let (history, now) = (history(0), Millis(START));
+    delete(&history, 1, Author::default(), now);
+    history.record_mass(DB, Reason::Flushed, Author::default(), now);
+    // These narrow the sample, so that it lacks both hot keys.
+    (100..200_000).for_each(|key| history.record(DB, hash(key), Reason::Evicted, false, now));
+    delete(&history, 2, Author::default(), now);
+    for (key, cause) in [(1, Cause::Unknown), (2, Cause::Deleted)] {
+        history.reset_counts();
+        (0..1000).for_each(|_| history.count_miss(DB, hash(key), b"", None));
+        assert!(history.misses().estimates()[cause as usize] > 950, "{cause:?}");
+    }
+}
+
+#[test]
 fn the_sample_widens_again_after_a_burst() {
     let history = history(0);
     (0..100_000)
