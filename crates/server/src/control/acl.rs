@@ -1,6 +1,6 @@
 //! ACL: shows, changes, loads and saves users, and tells who was refused what.
 
-use larder_acl::{CATEGORIES, Catalog, CommandId, SetError, Users, category};
+use larder_acl::{CATEGORIES, Catalog, CommandId, SetError, category};
 use larder_commands::rules::{Rules, Secrets, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_http::timeline::{Event, Kind};
@@ -207,12 +207,12 @@ fn categories(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
 fn set(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let catalog = call.runner.server.users.catalog;
     let server = call.runner.server;
-    let mut all = Users::clone(&server.users.all());
     let defaults = users::defaults(&server.node.config());
     // Redis gives every new user this flag. A user from a file is shown as the file has it.
-    let flag = all.find(args.at(2)).is_none().then_some(&b"sanitize-payload"[..]);
+    let flag = server.users.all().find(args.at(2)).is_none().then_some(&b"sanitize-payload"[..]);
     let rules: Vec<&[u8]> = flag.into_iter().chain(args.from(3).iter().copied()).collect();
-    all.set(catalog, defaults, args.at(2), &rules).map_err(|error| match error {
+    let set = server.users.edit(|all| all.set(catalog, defaults, args.at(2), &rules));
+    set.map_err(|error| match error {
         SetError::Name => {
             CommandError::text("ERR Usernames can't contain spaces or null characters")
         }
@@ -226,7 +226,7 @@ fn set(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
             CommandError::quoting(parts.concat())
         }
     })?;
-    user_changes::enact(call, all);
+    user_changes::enact(call, server.users.all());
     note(call, Event::user("was set", args.at(2)));
     call.reply().ok();
     Ok(())
@@ -236,10 +236,11 @@ fn delete(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
     if args.from(2).contains(&larder_acl::DEFAULT) {
         return Err(CommandError::text("ERR The 'default' user cannot be removed"));
     }
-    let mut all = Users::clone(&call.runner.server.users.all());
-    let deleted: Vec<_> = args.from(2).iter().filter(|name| all.remove(name)).collect();
+    let users = &call.runner.server.users;
+    let deleted: Vec<_> =
+        users.edit(|all| args.from(2).iter().filter(|name| all.remove(name)).collect());
     if !deleted.is_empty() {
-        user_changes::enact(call, all);
+        user_changes::enact(call, users.all());
     }
     deleted.iter().for_each(|name| note(call, Event::user("was deleted", name)));
     call.reply().count(deleted.len());

@@ -24,9 +24,8 @@ use crate::tracking::Mode;
 
 /// Lets these users hold from now on. Connections of a user who is no more are closed, and those that listen to what
 /// their user may not hear any more; a command that waits for keys which its user may not use any more ends with an error. Only in the exclusive section.
-pub fn enact(call: &mut Call<'_, '_, '_>, users: Users) {
-    let server = call.runner.server;
-    let users = Arc::new(users);
+pub fn enact(call: &mut Call<'_, '_, '_>, users: impl Into<Arc<Users>>) {
+    let (server, users) = (call.runner.server, users.into());
     enact_for(server, call.others.as_deref_mut(), &users, |_| false);
     if !refresh(server, &users, call.session) {
         // It reads the reply first.

@@ -109,6 +109,11 @@ impl Accounts {
         named.find(|user| user.is_enabled()).cloned()
     }
 
+    /// Changes the users in place, because a copy takes as long as there are users. The connections have yet to get them.
+    pub(crate) fn edit<T>(&self, change: impl FnOnce(&mut Users) -> T) -> T {
+        change(Arc::make_mut(&mut self.users.write()))
+    }
+
     pub(crate) fn set(&self, users: Arc<Users>) {
         self.usages.lock().by_name.retain(|name, _| users.find(name).is_some());
         *self.users.write() = users;
