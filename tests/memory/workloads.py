@@ -281,6 +281,13 @@ async def flush_and_refill(scene: Scene) -> None:
     await larger_values(scene)
 
 
+async def half_huge_pages(scene: Scene) -> None:
+    """An emptied cache gets values of which no two fit into one huge page."""
+    await (await scene.connect()).ask("FLUSHALL", "SYNC")
+    await asyncio.sleep(PAUSE)
+    await scene.write(2 * scene.maxmemory, MIB)
+
+
 async def endless_pipelines(scene: Scene) -> None:
     """Clients that never read, and write until the server holds them back."""
 
@@ -327,6 +334,7 @@ WORKLOADS = {
         Workload(full_sync),
         Workload(snapshot),
         Workload(larger_values, replaces_data=True),
+        Workload(half_huge_pages, replaces_data=True),
         Workload(growing_values, replaces_data=True),
         Workload(flush_and_refill, replaces_data=True),
         Workload(many_workers, options=("--workers", "64", "--spread-connections", "yes"), is_for_valkey=False),

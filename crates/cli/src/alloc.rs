@@ -291,6 +291,20 @@ fn placement(size: usize, align: usize) -> c_int {
     flags(align) | if size >= SHARED { jemalloc::MALLOCX_ARENA(0) } else { 0 }
 }
 
+/// A larger allocation gets small pages. Larger ones would leave parts of their huge pages unused, up to half of each, and
+/// those parts are resident although jemalloc's figures leave them out.
+const HUGE_PAGES_MAX: usize = 64 << 10;
+
+/// Calls jemalloc for so many bytes.
+#[inline]
+fn paged(size: usize, allocate: impl FnOnce() -> *mut c_void) -> *mut u8 {
+    match size > HUGE_PAGES_MAX {
+        #[cfg(target_os = "linux")]
+        true => crate::pieces::with_small_pages(allocate).cast(),
+        _ => allocate().cast(),
+    }
+}
+
 /// From here on memory comes from the system itself, which can enlarge it without copying: the input of a huge
 /// request grows as its bytes come. And all but one such buffer are gone at once when they are freed: what jemalloc calls oversize stays for
 /// ten seconds where its own threads purge, 36 MB behind the replies to one client that does not read.
@@ -446,9 +460,9 @@ unsafe impl GlobalAlloc for Counting {
         unsafe {
             match placement(layout.size(), layout.align()) {
                 // Only `malloc` has jemalloc's fast path.
-                0 => jemalloc::malloc(layout.size()).cast(),
+                0 if layout.size() <= HUGE_PAGES_MAX => jemalloc::malloc(layout.size()).cast(),
                 _ if is_mapped(layout.size(), layout.align()) => reuse_or_map(layout.size()),
-                flags => jemalloc::mallocx(layout.size(), flags).cast(),
+                flags => paged(layout.size(), || jemalloc::mallocx(layout.size(), flags)),
             }
         }
     }
@@ -462,7 +476,7 @@ unsafe impl GlobalAlloc for Counting {
         }
         let flags = placement(layout.size(), layout.align()) | jemalloc::MALLOCX_ZERO;
         // SAFETY: as above.
-        unsafe { jemalloc::mallocx(layout.size(), flags).cast() }
+        paged(layout.size(), || unsafe { jemalloc::mallocx(layout.size(), flags) })
     }
 
     #[inline]
@@ -504,7 +518,9 @@ unsafe impl GlobalAlloc for Counting {
             return unsafe { remap(at, layout.size(), size) };
         }
         // SAFETY: as above, and the new size is not zero.
-        unsafe { jemalloc::rallocx(at.cast(), size, placement(size, layout.align())).cast() }
+        paged(size, || unsafe {
+            jemalloc::rallocx(at.cast(), size, placement(size, layout.align()))
+        })
     }
 }
 

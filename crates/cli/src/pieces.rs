@@ -5,6 +5,7 @@
 //! It never knows what lies in a piece, nor when it is worth while to have some ready: that is for [`crate::pages`].
 #![allow(unsafe_code)]
 
+use std::cell::Cell;
 use std::ffi::{c_uint, c_void};
 use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicPtr, AtomicU64, Ordering};
@@ -46,6 +47,11 @@ static TAKEN: AtomicU64 = AtomicU64::new(0);
 static KEEPER: OnceLock<Thread> = OnceLock::new();
 /// What jemalloc calls for memory, once that comes from here.
 static HOOKS: AtomicPtr<jemalloc::extent_hooks_t> = AtomicPtr::new(ptr::null_mut());
+
+thread_local! {
+    /// See [`with_small_pages`].
+    static TAKES_READY: Cell<bool> = const { Cell::new(true) };
+}
 
 struct Stack<const MOST: usize> {
     addresses: [usize; MOST],
@@ -215,8 +221,19 @@ fn hook_arena(arena: c_uint) {
     }
 }
 
+/// Runs an allocation that must not get a ready piece.
+pub fn with_small_pages<T>(allocate: impl FnOnce() -> T) -> T {
+    TAKES_READY.set(false);
+    let allocated = allocate();
+    TAKES_READY.set(true);
+    allocated
+}
+
 /// Hands out memory of a multiple of a piece's size: a ready piece, if one will do.
 fn take(size: usize, align: usize) -> Option<usize> {
+    if !TAKES_READY.get() {
+        return pool().take_cold(size, align);
+    }
     let mut pool = pool();
     let ready = if size == HUGE && align <= HUGE { pool.ready.pop() } else { None };
     let address = ready.or_else(|| pool.take_cold(size, align))?;
@@ -433,11 +450,11 @@ mod tests {
             println!("{} made ready", ahead.iter().filter(|made| made.is_ok()).count());
             let (before, mut held) = (taken(), Vec::new());
             // What other tests have left with jemalloc goes first.
-            while taken() < before + 2 * READY as u64 && held.len() < 4000 {
-                held.push(vec![0u8; HUGE / 2]);
+            while taken() < before + 2 * READY as u64 && held.len() < 64_000 {
+                held.push(vec![0u8; HUGE / 32]);
             }
             assert!(taken() > before, "{} allocations took no piece", held.len());
-            for bytes in held.iter_mut().rev().take(4 * READY) {
+            for bytes in held.iter_mut().rev().take(64 * READY) {
                 assert!(bytes.iter().all(|byte| *byte == 0), "round {round}");
                 bytes.fill(7);
             }

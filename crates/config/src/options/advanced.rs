@@ -44,7 +44,7 @@ pub(super) static ROWS: &[Row] = &[
         "huge-pages",
         Kind::Bool,
         "yes",
-        "Keeps the data in huge pages, where the system has them.",
+        "Keeps the data in huge pages, where the system has them. Values above 64 KiB, and caches with a maxmemory of up to 128mb, always get small pages.",
     )
     .immutable(),
     Row::new("io-uring", Kind::Bool, "yes", "Reads and writes many connections with one system call, where the system allows io_uring.").immutable(),
