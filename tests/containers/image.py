@@ -237,6 +237,7 @@ def bitnami_compose(podman: Podman) -> None:
         command = [f"/opt/bitnami/scripts/{prefix.lower()}/run.sh", "--maxmemory", "64mb"]
         replica = Container(podman, COMPAT, command, [f"--env={prefix}_{name}={value}" for name, value in pairs.items()]).ready()
         replica.awaits_key(port=7000)
+        assert replica.users() == {1001}, "only this user may be able to read a mounted key"
     # The data must outlive the container, also on a new volume, at each place that Bitnami's manual has named, and as its user.
     for volume, user in (f"{podman.volume(0)}:/bitnami", "0"), ("first:/bitnami/redis/data", "1001"), ("second:/bitnami/valkey", "0"):
         for request, reply in ("INCR starts", ":1"), ("INCR starts", ":2"):

@@ -141,7 +141,7 @@ fn serve(
     if let Err(reason) = container::compat::require_choice_of_aof(&raw) {
         return finish(Err(reason));
     }
-    if let Err(reason) = container::compat::give_up_root(&raw) {
+    if let Err(reason) = container::compat::give_up_root(&raw, &variables) {
         return finish(Err(reason));
     }
     if let Err(reason) = container::orphans::collect() {

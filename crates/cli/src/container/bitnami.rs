@@ -76,6 +76,13 @@ const MARKERS: [&str; 11] = [
 /// The entry point sets this variable when it runs as Bitnami's `run.sh`.
 const RUN_SCRIPT: &str = "LARDER_BITNAMI_COMMAND";
 
+/// What a container's variables, volume and files stand for.
+pub struct Translated {
+    pub words: Vec<String>,
+    /// The container was written for Bitnami's image, so the files that it mounts are readable by that image's user.
+    pub is_bitnami: bool,
+}
+
 /// The arguments so far, and where they come from.
 struct Translation<'e> {
     environment: &'e Environment,
@@ -129,7 +136,7 @@ pub fn arguments(
     root: &Path,
     command: &mut Vec<String>,
     flags: &[String],
-) -> Result<Vec<String>, String> {
+) -> Result<Translated, String> {
     let wants_defaults = take_generated_file(environment, root, command);
     let given = [command.as_slice(), flags].concat();
     let mut translation = Translation { environment, root, words: Vec::new() };
@@ -158,14 +165,15 @@ pub fn arguments(
             translation.use_volume(volume)?;
         }
     }
-    let is_bitnami = volume.is_some()
-        || wants_defaults
-        || overrides.is_some()
-        || translation.has_markers(command.is_empty())?;
-    if is_bitnami && whole_file.is_none() && !has_files {
+    let has_markers = translation.has_markers(command.is_empty())?;
+    let has_paths = volume.is_some() || wants_defaults || overrides.is_some();
+    // The official images ignore Bitnami's variables, so a set-up for them can have some by mistake.
+    let may_be_official = !has_paths && !names_folder && translation.uses_official_folder();
+    let is_bitnami = has_paths || whole_file.is_some() || (has_markers && !may_be_official);
+    if (has_paths || has_markers) && whole_file.is_none() && !has_files {
         translation.add("appendonly", &["yes"]);
         // A command with `redis-server` bypasses Bitnami's configuration, and may rely on the server's own save points.
-        if wants_defaults || command.is_empty() {
+        if wants_defaults || (command.is_empty() && !may_be_official) {
             translation.add("save", &[""]);
         }
     }
@@ -189,7 +197,7 @@ pub fn arguments(
                 file.display()
             ));
         }
-        return Ok(translation.words);
+        return Ok(Translated { words: translation.words, is_bitnami });
     }
     translation.add_options(&OPTIONS)?;
     translation.add_persistence()?;
@@ -199,7 +207,7 @@ pub fn arguments(
     if let Some(file) = overrides.filter(|_| whole_file.is_none()) {
         translation.add("include", &[&file.to_string_lossy()]);
     }
-    Ok(translation.words)
+    Ok(Translated { words: translation.words, is_bitnami })
 }
 
 impl<'e> Translation<'e> {
@@ -287,6 +295,11 @@ impl<'e> Translation<'e> {
     /// Whether the user has mounted something at `/data`. The image's `VOLUME` makes it a mount in any case.
     fn user_mounts_data(&self) -> bool {
         self.mounts().iter().any(|it| it.place == "/data" && !it.is_anonymous())
+    }
+
+    /// Whether the data lies where the official images keep it. Bitnami's image never uses `/data` by itself.
+    fn uses_official_folder(&self) -> bool {
+        self.user_mounts_data() || self.root.join("data/dump.rdb").exists()
     }
 
     /// The data folder that has files, or else the one that lies on a volume.

@@ -46,6 +46,8 @@ pub struct Variables {
     pub before: Vec<String>,
     /// These override the command.
     pub after: Vec<String>,
+    /// The container was written for Bitnami's image.
+    is_bitnami: bool,
 }
 
 impl Variables {
@@ -67,8 +69,8 @@ impl Variables {
             let value = environment.value(name)?.unwrap_or_default();
             after.extend(value.split_whitespace().map(str::to_owned));
         }
-        let before = bitnami::arguments(&environment, Path::new("/"), args, &after)?;
-        Ok(Variables { before, after })
+        let translated = bitnami::arguments(&environment, Path::new("/"), args, &after)?;
+        Ok(Variables { before: translated.words, after, is_bitnami: translated.is_bitnami })
     }
 }
 
@@ -94,14 +96,14 @@ pub fn require_choice_of_aof(raw: &RawConfig) -> Result<(), String> {
 ///
 /// # Errors
 /// The container lacks the right to change its user.
-pub fn give_up_root(raw: &RawConfig) -> Result<(), String> {
+pub fn give_up_root(raw: &RawConfig, variables: &Variables) -> Result<(), String> {
     let environment = Environment::of_process();
     if !environment.is_on(SWITCH) || !rustix::process::geteuid().is_root() {
         return Ok(());
     }
     let config = raw.parse().map_err(|error| error.to_string())?;
     let folder = fs::canonicalize(&config.dir).ok().filter(|folder| folder.parent().is_some());
-    let (uid, gid) = folder.as_deref().map_or((USER, USER), user_of);
+    let (uid, gid) = folder.as_deref().map_or((USER, USER), |it| user_of(it, variables.is_bitnami));
     if let Some(folder) = folder.filter(|_| !environment.is_on("SKIP_FIX_PERMS")) {
         take_over(&folder, uid, gid, DEPTH);
     }
@@ -119,12 +121,16 @@ pub fn give_up_root(raw: &RawConfig) -> Result<(), String> {
 
 /// The user and group for a data folder. The replaced image must still be able to use the folder afterwards, and Bitnami's never
 /// runs as root, so it cannot take the files back.
-fn user_of(folder: &Path) -> (u32, u32) {
+fn user_of(folder: &Path, is_bitnami: bool) -> (u32, u32) {
     let owner = folder.metadata().map_or((0, 0), |it| (it.uid(), it.gid()));
     let entries = folder.read_dir().into_iter().flatten().flatten();
-    let mut owners_of_files = entries.filter_map(|entry| Some(entry.metadata().ok()?.uid()));
-    let is_bitnami = folder.starts_with("/bitnami") || owners_of_files.any(|it| it == BITNAMI_USER);
-    choose_user(owner, is_bitnami)
+    let owners_of_files: Vec<u32> =
+        entries.filter_map(|entry| Some(entry.metadata().ok()?.uid())).collect();
+    // A container without a volume gets the image's own empty folder, whose owner says nothing about the replaced image.
+    if is_bitnami && owner == (USER, USER) && owners_of_files.is_empty() {
+        return (BITNAMI_USER, 0);
+    }
+    choose_user(owner, folder.starts_with("/bitnami") || owners_of_files.contains(&BITNAMI_USER))
 }
 
 fn choose_user(owner: (u32, u32), is_bitnami: bool) -> (u32, u32) {

@@ -17,7 +17,7 @@ fn environment(variables: &str) -> Environment {
 fn line(root: &Folder, variables: &str, given: &str) -> Result<String, String> {
     let environment = environment(variables);
     let mut given: Vec<String> = given.split_whitespace().map(str::to_owned).collect();
-    let words = arguments(&environment, &root.0, &mut given, &[])?;
+    let words = arguments(&environment, &root.0, &mut given, &[])?.words;
     RawConfig::from_arguments(&words).unwrap().parse().unwrap();
     Ok(words.join(" ").replace(root.0.to_str().unwrap(), ""))
 }
@@ -181,7 +181,7 @@ fn a_file_in_mounted_etc_replaces_the_variables() {
 /// The options `appendonly` and `save` that the variables and the command lead to.
 fn persistence(root: &Folder, variables: &str, command: &str) -> (bool, bool) {
     let mut command: Vec<String> = command.split_whitespace().map(str::to_owned).collect();
-    let words = arguments(&environment(variables), &root.0, &mut command, &[]).unwrap();
+    let words = arguments(&environment(variables), &root.0, &mut command, &[]).unwrap().words;
     let config = RawConfig::from_arguments(&[words, command].concat()).unwrap().parse().unwrap();
     (config.appendonly, !config.save.is_empty())
 }
@@ -230,6 +230,23 @@ fn bitnamis_default_has_no_save_points() {
 }
 
 #[test]
+fn a_stray_variable_leaves_an_official_set_up_its_snapshots_and_its_user() {
+    let root = Folder::new("bitnami-official");
+    let stray = "REDIS_REPLICATION_MODE=master";
+    let is_bitnami =
+        || arguments(&environment(stray), &root.0, &mut Vec::new(), &[]).unwrap().is_bitnami;
+    mount(&root, false, &"0f".repeat(32));
+    assert_eq!((persistence(&root, stray, ""), is_bitnami()), ((true, false), true));
+    mount(&root, false, "named");
+    assert_eq!((persistence(&root, stray, ""), is_bitnami()), ((true, true), false));
+    assert_eq!(persistence(&root, &format!("{stray}, REDIS_AOF_ENABLED=no"), ""), (false, true));
+    // Compose keeps an anonymous volume when the image changes.
+    mount(&root, false, &"0f".repeat(32));
+    create(&root, "data/dump.rdb", "");
+    assert_eq!((persistence(&root, stray, ""), is_bitnami()), ((true, true), false));
+}
+
+#[test]
 fn a_command_may_name_the_file_that_bitnamis_image_generates() {
     let root = Folder::new("bitnami-generated");
     let file = "/opt/bitnami/redis/etc/redis.conf";
@@ -237,6 +254,6 @@ fn a_command_may_name_the_file_that_bitnamis_image_generates() {
     assert_eq!(persistence(&root, "", "/opt/bitnami/valkey/etc/valkey.conf"), (true, false));
     create(&root, &file[1..], "hz 11\n");
     let mut command = vec![file.to_owned()];
-    assert_eq!(arguments(&environment(""), &root.0, &mut command, &[]), Ok(Vec::new()));
+    assert!(arguments(&environment(""), &root.0, &mut command, &[]).unwrap().words.is_empty());
     assert_eq!(command, [file]);
 }
