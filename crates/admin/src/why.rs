@@ -9,6 +9,8 @@ mod replies;
 mod tests;
 mod wording;
 
+use std::time::Duration;
+
 use larder_base::sort::CompactSort;
 use larder_remote::Error;
 use serde::Serialize;
@@ -16,6 +18,8 @@ use serde::Serialize;
 use self::replies::{Report, Role};
 use crate::{Address, Pool};
 
+/// A node that is silent for this long is left out, because people ask during incidents.
+pub const NODE_TIME: Duration = Duration::from_secs(2);
 /// The most flushes and large invalidations that an explanation names.
 const POSSIBLE_CAUSES_MAX: usize = 3;
 
@@ -81,7 +85,10 @@ pub fn nodes(pool: &mut Pool, seed: &Address) -> Result<Vec<Address>, Error> {
         Ok(survey) => {
             let nodes = survey.layout.nodes.into_iter();
             let nodes = nodes.filter(|node| node.address.is_known() && !node.is_witness);
-            Ok(nodes.map(|node| node.address).collect())
+            let nodes: Vec<Address> = nodes.map(|node| node.address).collect();
+            let silent = nodes.iter().filter(|node| !pool.members.contains(node));
+            pool.expect_silence(silent.cloned().collect());
+            Ok(nodes)
         }
         // The user may still ask the node that it has named.
         Err(error) if error.has_code("NOPERM") => Ok(vec![seed.clone()]),

@@ -3,9 +3,9 @@
 use std::ffi::OsString;
 
 use larder_admin::why::{self, Explanation};
-use larder_admin::{Address, Error};
+use larder_admin::{Address, Error, Pool};
 
-use crate::cluster::console::{self, say};
+use crate::cluster::console::say;
 use crate::login::{self, Login};
 
 #[derive(clap::Args)]
@@ -45,7 +45,7 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
 }
 
 fn ask(arguments: &Arguments) -> Result<Explanation, String> {
-    let mut pool = console::pool(arguments.login.access()?);
+    let mut pool = Pool::new(arguments.login.access()?, why::NODE_TIME);
     let nodes = why::nodes(&mut pool, &arguments.address);
     let key = arguments.name.as_encoded_bytes();
     let found = nodes.and_then(|nodes| why::explain(&mut pool, &nodes, arguments.db, key));

@@ -1,6 +1,7 @@
 //! `larder why` and the causes of misses: every kind of removal, rights, failovers and moves, and the page.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use larder_base::Rng;
 use larder_testing::{Client, Server, free_port, until};
@@ -170,6 +171,17 @@ fn a_forwarded_removal_names_the_client_and_not_the_node() {
     assert_eq!(removal["node"], cluster[1].address());
     assert_eq!(removal["client"], client.socket().local_addr().unwrap().to_string());
     assert_eq!(removal["client_name"], "checkout");
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn timed_a_frozen_replica_delays_the_answer_only_briefly() {
+    let cluster = larder().cluster(1, 1).start();
+    cluster[0].connect().pipeline(["SET a x", "DEL a"]);
+    cluster[1].signal("STOP").unwrap();
+    let begun = Instant::now();
+    assert_eq!(why(&cluster[0], "a", &[])["removal"]["reason"], "deleted");
+    assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
 }
 
 #[test]

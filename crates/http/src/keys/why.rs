@@ -1,15 +1,10 @@
 //! What became of a key (/api/why). The nodes check the viewer's rights, so a viewer who may not open a key may still get an answer.
 
-use std::time::Duration;
-
 use larder_admin::{Address, Pool, why};
 
 use super::{Browser, Problem, link, to_json};
 use crate::query;
 use crate::timeline::Topology;
-
-/// A node that is silent for this long is left out.
-const NODE_TIME: Duration = Duration::from_secs(2);
 
 impl Browser<'_> {
     /// The explanation for the key `name`.
@@ -21,7 +16,7 @@ impl Browser<'_> {
                 "The history of a key needs the permission to run KEYHISTORY.".into(),
             ));
         }
-        let mut pool = Pool::new(self.access.clone(), NODE_TIME);
+        let mut pool = Pool::new(self.access.clone(), why::NODE_TIME);
         let found = self.nodes(&mut pool);
         let found = found.and_then(|nodes| why::explain(&mut pool, &nodes, self.db, &name));
         to_json(&found.map_err(|error| link::problem(&error))?)
