@@ -9,6 +9,8 @@ use crate::info::Info;
 const MISSES_MIN: u64 = 100;
 /// A cure is named if it concerns at least this share of the misses.
 const CURABLE_SHARE_MIN: f64 = 0.2;
+/// If this share of the curable misses is of expired keys, then many evicted keys may have been close to their expiry too.
+const SHORT_TTLS_SHARE_MIN: f64 = 0.1;
 /// A cache that is younger has not had the time to fill.
 const WARM_UP_SECONDS: u64 = 600;
 
@@ -87,6 +89,12 @@ fn advice(shares: Shares, count: u64, is_young: bool) -> String {
             "Longer TTLs would help most, because {} are of keys that had expired.",
             part(expired)
         )
+    } else if curable >= CURABLE_SHARE_MIN && expired >= SHORT_TTLS_SHARE_MIN * (expired + evicted)
+    {
+        format!(
+            "More memory would help most, because {} are of evicted keys, but it may take longer TTLs too, because others had expired.",
+            part(evicted)
+        )
     } else if curable >= CURABLE_SHARE_MIN {
         format!("More memory would help most, because {} are of evicted keys.", part(evicted))
     } else if deleted < not_seen && is_young {
@@ -123,6 +131,16 @@ mod tests {
         for (counts, uptime, start) in [
             ([500, 300, 0, 200, 0], 9000, "Longer TTLs would help most, because 50%"),
             ([100, 300, 0, 600, 0], 9000, "More memory would help most, because 30%"),
+            (
+                [0, 300, 0, 700, 0],
+                9000,
+                "More memory would help most, because 30% of the misses are of evicted keys.",
+            ),
+            (
+                [140, 590, 0, 270, 0],
+                9000,
+                "More memory would help most, because 59% of the misses are of evicted keys, but",
+            ),
             ([50, 50, 800, 100, 0], 9000, "Neither"),
             ([50, 50, 0, 900, 0], 9000, "Neither"),
             ([50, 50, 0, 900, 0], 60, "The cache is still filling"),
