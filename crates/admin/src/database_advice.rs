@@ -106,11 +106,13 @@ impl EvictionRules {
         is_selected: &dyn Fn(&[u8]) -> bool,
     ) -> Result<Option<Holdings>, Error> {
         let (begun, mut cursor, mut found) = (Instant::now(), "0".to_owned(), Holdings::default());
+        let mut is_empty = true;
         while begun.elapsed() < SCAN_TIME {
             let page = node.call(&["SCAN", &cursor, "COUNT", "1000"])?;
             let [next, names] = items(&page) else { return Ok(None) };
             let names = items(names).iter().filter_map(|name| name.as_bytes());
             let names: Vec<&[u8]> = names.filter(|name| is_selected(name)).collect();
+            is_empty &= names.is_empty();
             if self.evicts == Evicts::KeysWithTtl && !all_have_ttl && !found.has_lasting {
                 let ask = |name: &_| [vec![&b"PTTL"[..], *name], vec![b"TYPE", *name]];
                 let answers = node.pipeline(&names.iter().flat_map(ask).collect::<Vec<_>>())?;
@@ -123,6 +125,8 @@ impl EvictionRules {
             }
             text(next).clone_into(&mut cursor);
             if cursor == "0" || found.has_kept || (found.has_lasting && self.kept.is_none()) {
+                // A healthy job queue is often empty.
+                found.has_lasting |= is_empty && self.evicts != Evicts::AnyKey;
                 return Ok(Some(found));
             }
         }
@@ -144,8 +148,9 @@ pub fn unsharding(seed: &Address, databases: DatabaseSet) -> String {
 #[must_use]
 pub fn splitting(seed: &Address, db: u8) -> String {
     format!(
-        "All keys of database {db} may be evicted, so it can be spread. For transactions such as Django's set_many, run `larder cluster \
-         config set {seed} {SPLIT_OPTION} yes`. Transactions across slots then lose their atomicity in every sharded database."
+        "All keys of database {db} may be evicted, so it can be spread if no script uses keys of several slots, as those of Django \
+         Channels and of cache tags do. For transactions such as Django's set_many, run `larder cluster config set {seed} \
+         {SPLIT_OPTION} yes`. Transactions across slots then lose their atomicity in every sharded database."
     )
 }
 

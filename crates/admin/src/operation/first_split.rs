@@ -9,7 +9,7 @@ use super::database_usage::{Database, Request, list_databases};
 use super::failure::Failure;
 use super::session::Session;
 use super::settings::Change;
-use crate::backup::age;
+use crate::backup::{age, counted};
 use crate::database_advice::{
     self, CONSENT, CROSS_SLOT_WARNING, EvictionRules, Holdings, SPLIT_OPTION,
 };
@@ -49,7 +49,8 @@ pub(super) fn check(
             let Request { user, command, option } = request;
             let db = database.number;
             let seen = format!(
-                "User {user} has sent {command} with keys of several slots in database {db}, {count} times."
+                "User {user} has sent {command} with keys of several slots in database {db}, {}.",
+                counted(*count, "time")
             );
             let is_allowed =
                 option.as_ref().is_some_and(|it| is_in_force(session, draft, it, changes));

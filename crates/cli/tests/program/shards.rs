@@ -70,7 +70,10 @@ fn only_a_cache_is_advised_to_split_its_transactions_and_kept_keys_stay() {
     let option = ["config set @0 forward-split-transactions yes", "in every sharded database"];
     assert!(!cluster.expect(GROW, 1, &option).contains("database unshard"));
 
-    client.ask("PERSIST a");
+    client.ask("DEL a b");
+    assert!(!cluster.expect(GROW, 1, &["database unshard @0 1"]).contains("forward-"));
+
+    client.ask("SET a 1");
     let said = cluster.expect(GROW, 1, &["database unshard @0 1", "move the cache to database 2"]);
     assert!(!said.contains("forward-"), "{said}");
 
