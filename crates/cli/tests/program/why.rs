@@ -178,7 +178,7 @@ fn a_forwarded_removal_names_the_client_and_not_the_node() {
 fn timed_a_frozen_replica_delays_the_answer_only_briefly() {
     let cluster = larder().cluster(1, 1).start();
     cluster[0].connect().pipeline(["SET a x", "DEL a"]);
-    cluster[1].signal("STOP").unwrap();
+    cluster[1].signal("-STOP").unwrap();
     let begun = Instant::now();
     assert_eq!(why(&cluster[0], "a", &[])["removal"]["reason"], "deleted");
     assert!(begun.elapsed() < Duration::from_secs(4), "{:?}", begun.elapsed());
