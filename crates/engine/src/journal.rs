@@ -412,9 +412,14 @@ impl Journal {
 
     /// Wakes the readers that sleep, whether there is something for them or not.
     pub fn ring(&self) {
+        self.ring_sleepers();
+        self.ring_bell(&self.standby_bell);
+    }
+
+    /// The same without the readers in [`Journal::stand_by`].
+    pub fn ring_sleepers(&self) {
         self.ring_bell(&self.batch_bell);
         self.ring_bell(&self.bell);
-        self.ring_bell(&self.standby_bell);
     }
 
     #[cold]

@@ -154,6 +154,12 @@ fn a_save_within_a_transaction_has_all_of_it() {
 /// Nanoseconds that the threads of a process with this name have run.
 #[cfg(target_os = "linux")]
 fn thread_time(pid: u32, name: &str) -> u64 {
+    scheduler_figure(pid, name, 0)
+}
+
+/// The sum of one field of `schedstat` for the threads of a process with this name.
+#[cfg(target_os = "linux")]
+fn scheduler_figure(pid: u32, name: &str, field: usize) -> u64 {
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     let times = tasks.map(|task| {
         let path = task.unwrap().path();
@@ -161,9 +167,24 @@ fn thread_time(pid: u32, name: &str) -> u64 {
             return 0;
         }
         let text = fs::read_to_string(path.join("schedstat")).unwrap();
-        text.split(' ').next().unwrap().parse::<u64>().unwrap()
+        text.split_whitespace().nth(field).unwrap().parse::<u64>().unwrap()
     });
     times.sum()
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "needs several servers"]
+fn a_write_that_waits_for_the_aof_wakes_no_thread_of_a_replica() {
+    const WRITES: u64 = 1000;
+    let cluster = crate::harness::larder().option("appendonly", "yes").cluster(1, 1).start();
+    let time_slices = || scheduler_figure(cluster[0].child.id(), "replica-out", 2);
+    let (mut client, before) = (cluster[0].connect(), time_slices());
+    for number in 0..WRITES {
+        assert_eq!(client.ask(format!("SET key {number}")), "OK");
+    }
+    let woken = time_slices() - before;
+    assert!(before > 0 && woken < WRITES / 2, "{woken}");
 }
 
 /// Between the write and its sync, half a second later, the thread of the append-only file sleeps.

@@ -141,7 +141,8 @@ impl Aof {
 
     pub(super) fn ring(&self, server: &dyn DurabilityHost) {
         self.bell.notify_all();
-        server.engine().journal.ring();
+        // This can happen for each write, and the replicas' threads have no part in it.
+        server.engine().journal.ring_sleepers();
     }
 }
 
