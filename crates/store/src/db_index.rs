@@ -6,6 +6,6 @@ pub struct DbIndex(pub u8);
 
 impl DbIndex {
     /// The hidden database with the stamps and tombstones of regions. Snapshots include it, but nothing in it expires or is
-    /// evicted, and [`Keyspace::databases`] does not count it. With 256 databases it is an ordinary one.
+    /// evicted, and [`Keyspace::databases`](crate::Keyspace::databases) does not count it. With 256 databases it is an ordinary one.
     pub const SHADOW: DbIndex = DbIndex(u8::MAX);
 }
