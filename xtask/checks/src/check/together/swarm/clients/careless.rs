@@ -55,7 +55,9 @@ const SLOW: &str = "local\tfunction\tnow()local\tt=redis.call('TIME')return\tt[1
 
 impl Workload for SlowScripts {
     fn step(&mut self, app: &mut App<'_>) {
-        self.0.record(&app.run(HOME, COUNTER, &format!("EVAL {SLOW} 1 {COUNTER}")), 1);
+        // A failover can end while the script waits. The audit shows that it has then not counted.
+        let (request, demoted) = (format!("EVAL {SLOW} 1 {COUNTER}"), "access a non local key");
+        self.0.record(&app.run_excused(HOME, COUNTER, &request, &[demoted]), 1);
         nap(100);
     }
 
