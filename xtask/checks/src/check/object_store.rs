@@ -119,9 +119,11 @@ pub fn run(args: &Args) -> Result<()> {
     rdb_matrix::same(&expected, &pictures(&target)?)?;
     println!("{} keys of three shards are equal in four", expected.len());
 
-    // The remaining steps need no large snapshots.
+    // The remaining steps need no large snapshots. The keys stay, because a backup with far fewer keys replaces no older one.
     for server in primaries {
-        server.try_ask("FLUSHALL")?;
+        for key in server.try_ask("KEYS {*}large:*")?.array() {
+            server.try_ask(format!("SET {} small", key.text()))?;
+        }
     }
     let secure = tool.with("AWS_ENDPOINT_URL", format!("https://localhost:{}", store.tls_port));
     let trusting = |name: &str| secure.with("AWS_CA_BUNDLE", certificates.join(name).display());
