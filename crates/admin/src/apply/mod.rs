@@ -30,6 +30,14 @@ use crate::survey::NodeState;
 /// A repair, the shape, a mode, a restore and the users may each take a pass, and a failover one more.
 const PASSES_MAX: usize = 10;
 const APPENDFSYNC: &str = "appendfsync";
+/// Nodes in no-loss mode refuse to weaken these options.
+const NO_LOSS_OPTIONS: [&str; 5] = [
+    APPENDFSYNC,
+    "appendonly",
+    "no-appendfsync-on-rewrite",
+    "replica-ignore-maxmemory",
+    "replica-read-only",
+];
 
 /// Where a run begins.
 pub struct Start {
@@ -243,6 +251,14 @@ impl Applier {
         if declaration.no_loss.unwrap_or(session.layout().is_no_loss) {
             // The mode has stored this option, so the declaration need not name it.
             changes.retain(|it| !matches!(it, Change::UnsetOption { name } if name == APPENDFSYNC));
+        } else if session.layout().is_no_loss {
+            // This pass ends the mode, and the next one changes them.
+            changes.retain(|it| match it {
+                Change::SetOption { name, .. } | Change::UnsetOption { name } => {
+                    !NO_LOSS_OPTIONS.contains(&name.as_str())
+                }
+                _ => true,
+            });
         }
         if let Some(users) = &declaration.users {
             // This also finds a wrong rule before a restore begins.

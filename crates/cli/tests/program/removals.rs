@@ -129,3 +129,20 @@ fn a_declaration_ends_no_loss_mode_only_with_consent() {
     nodes.expect(&apply, 1, &["No-loss mode is switched off", "acceptLoss", "Nothing was changed"]);
     nodes.expect(&format!("{apply} --accept-loss"), 0, &["Switch no-loss mode off"]);
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn one_declaration_ends_no_loss_mode_and_the_syncs_that_came_with_it() {
+    let nodes = Operated::start("abc", "appendonly yes");
+    let apply = |is_no_loss: bool, options: &str| {
+        let shape = r#""nodes": ["@0", "@1", "@2"], "shards": 1, "replicas": 2"#;
+        let text = format!(r#"{{{shape}, "noLoss": {is_no_loss}, "options": {{{options}}}}}"#);
+        let file = nodes.folder.file("cluster.json", &nodes.fill_in(&text));
+        nodes.expect(&format!("apply --yes --accept-loss --file {file}"), 0, &[]);
+        nodes[0].ask("CONFIG GET appendfsync")[1].text()
+    };
+    for (options, expected) in [("", "everysec"), (r#""appendfsync": "no""#, "no")] {
+        assert_eq!(apply(true, ""), "always");
+        assert_eq!(apply(false, options), expected);
+    }
+}
