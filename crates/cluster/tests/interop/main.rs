@@ -92,6 +92,10 @@ fn the_core_is_elected_and_votes() {
         };
         nodes.contains(&format!(" slave {doomed}"))
     });
+    // The replica must know the core to ask for its vote.
+    node.run_until("the replica knows the core", |_| {
+        line_of(&replica, &id).is_some_and(|line| line.contains(" connected 0-5460"))
+    });
     servers[0].kill().unwrap();
     let successor = replica.id();
     node.run_until("a redis-server is elected with the core's vote", |_| {
