@@ -2,6 +2,7 @@
 
 use larder_testing::{Client, Server, until};
 
+use crate::harness::memcached::Memcached;
 use crate::harness::{larder, run};
 
 const BEGINNINGS: [&str; 5] = [
@@ -97,6 +98,8 @@ fn a_node_without_its_majority_lists_no_keys() {
         for listing in listings {
             assert!(client.ask_error(listing).contains("down"), "{listing}");
         }
+        let dump = Memcached::of(&nodes[0]).ask("lru_crawler metadump all");
+        assert!(dump.starts_with("SERVER_ERROR") && dump.contains("down"), "{dump}");
         assert_eq!(client.ask("DBSIZE"), 1);
     }
 }

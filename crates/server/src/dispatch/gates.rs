@@ -13,7 +13,7 @@ use larder_protocol::reply::Version;
 
 use super::outcome::{Outcome, Retry};
 use super::runner::CommandRunner;
-use super::{queue, rights, routing};
+use super::{listings, queue, rights, routing};
 use crate::client::codec;
 use crate::client::rejection::{Redirect, Rejection};
 use crate::client::session::{Multi, PortRole, Session, Via};
@@ -299,10 +299,13 @@ impl CommandRunner<'_> {
         // The slot was lost between two checks of the request.
         let is_of_cluster =
             !matches!(rejection, Rejection::Error(_) | Rejection::Elsewhere(Redirect::Primary(..)));
-        if session.via == Via::Forwarding && is_of_cluster {
+        let entry = self.server.node.engine.registry.find(args.at(0));
+        if session.via == Via::Forwarding
+            && is_of_cluster
+            && !entry.is_some_and(|entry| listings::lists_own_keys(entry, args))
+        {
             return Outcome::Retry(Retry::Forward);
         }
-        let entry = self.server.node.engine.registry.find(args.at(0));
         if let Some(entry) = entry
             && let Some(stats) = self.commands.get_mut(entry.number(args))
         {

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use larder_acl::User;
 use larder_cluster::routing::{ClusterState, DownReason};
-use larder_commands::rules::Special;
-use larder_commands::{Flags, KeyFilter};
+use larder_commands::rules::{Route, Special};
+use larder_commands::{Args, Flags, KeyFilter};
+use larder_engine::registry::Entry;
 use larder_settings::Standing;
 
 use crate::client::session::Session;
@@ -45,13 +46,20 @@ pub fn may_broadcast(server: &Server, session: &Session, prefixes: &[Vec<u8>]) -
     })
 }
 
+fn lists_keys(entry: Entry, args: Args<'_>) -> bool {
+    let row = entry.command.row(args);
+    row.rules.has(Special::NamesKeys)
+        || entry.control.is_none() && row.flags.has(Flags::WHOLE_KEYSPACE.or(Flags::READONLY))
+}
+
+/// Whether a request lists the keys of the node that its client is connected to, so that no other node can answer it.
+pub(super) fn lists_own_keys(entry: Entry, args: Args<'_>) -> bool {
+    lists_keys(entry, args) && entry.command.row(args).rules.route == Route::Entry
+}
+
 /// Whether a request lists keys although the cluster's majority may have deleted its user. Such a request needs a node that serves reads.
 pub(super) fn may_leak_names(server: &Server, request: &Request<'_>) -> bool {
-    let row = request.entry.command.row(request.args);
-    let lists = row.rules.has(Special::NamesKeys)
-        || request.entry.control.is_none()
-            && row.flags.has(Flags::WHOLE_KEYSPACE.or(Flags::READONLY));
-    lists
+    lists_keys(request.entry, request.args)
         && match server.held_settings().access().standing {
             Standing::Unconfirmed => true,
             // A node that only lacks the owner of some slot has its majority, and a repair may need its keys.
