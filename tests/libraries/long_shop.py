@@ -73,7 +73,8 @@ def operate(*words):
 
 class Database:
     def __init__(self):
-        self.connection = import_module("psycopg").connect(setting()[1], autocommit=True)
+        _, address = setting()
+        self.connection = import_module("psycopg").connect(address, autocommit=True)
         self.ask("DROP TABLE IF EXISTS rows, shipped; CREATE TABLE rows (name text, key int, version int); CREATE TABLE shipped (number int)")
         for name, key in itertools.product(PATTERNS, [*HOT, *COLD]):
             self.ask("INSERT INTO rows VALUES (%s, %s, 0)", name, key)
