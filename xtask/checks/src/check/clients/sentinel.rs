@@ -51,6 +51,15 @@ pub fn with_failovers(subject: &str, check: Check) -> Result<String> {
             await_writes()?;
             Client::try_to(second.port + SENTINEL)?.try_ask("SENTINEL FAILOVER mymaster")?;
             servers::wait_for(second, "INFO replication", "connected_slaves:2")?;
+            // A client that the former primary still serves would meet the crash as an error, and not as a closed connection.
+            servers::eventually(|| {
+                let clients = first.try_ask("CLIENT LIST")?;
+                ensure!(
+                    !clients.contains("cmd=sadd") && !clients.contains("cmd=exists"),
+                    "it stays"
+                );
+                Ok(())
+            })?;
             await_writes()?;
             ask("WAIT 2 0")?;
             second.signal("-KILL")?;
