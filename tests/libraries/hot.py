@@ -26,13 +26,14 @@ def report() -> None:
 async def main() -> None:
     module = redis.asyncio if kind == "asyncio" else redis
     client = (module.RedisCluster if mode == "cluster" else module.Redis).from_url(url, socket_timeout=5)
-    cache, send, last = (AsyncCache if kind == "asyncio" else Cache)(client, "hot", local_ttl=600), client.execute_command, None
+    cache, send, last = (AsyncCache if kind == "asyncio" else Cache)(client, "hot", local_ttl=600), type(client).execute_command, None
 
-    def counting(*words: Any, **options: Any) -> Any:
+    def counting(own: Any, *words: Any, **options: Any) -> Any:
         counts["requests"] += words[0] == "CACHE.GET"
-        return send(*words, **options)
+        return send(own, *words, **options)
 
-    client.execute_command = counting
+    # The library sends its requests through a copy of the client.
+    type(client).execute_command = counting
     while True:
         value = await value if inspect.isawaitable(value := cache.get("k")) else value
         counts["reads"] += 1

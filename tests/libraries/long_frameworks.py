@@ -22,10 +22,12 @@ class Cluster:
     def __init__(self) -> None:
         self.commands, self.nodes, self.urls = [], [], []
         for zone in "abc":
-            place, ports = folder(), {f"{kind}port": reserve_port() for kind in ["", "cluster-", "forward-", "reader-", "sentinel-", "http-"]}
+            place, ports = folder(), {f"{kind}port": reserve_port() for kind in ["", "cluster-", "forward-", "reader-", "http-"]}
             (place / "users.acl").write_text(re.sub(r"\w+_PASSWORD", ">test", (ROOT / "packaging/recommended/users.acl").read_text()))
             own = {**ports, "bind": "127.0.0.1", "dir": place, "aclfile": place / "users.acl", "maxmemory": "200mb"}
             own |= {"masterauth": "test", "cluster-secret": "test" * 8, "availability-zone": zone, "forward-follow-primary": "no"}
+            # A former primary would send its clients away for the sake of Sentinel clients, but these have no other node.
+            own["sentinel-port"] = 0
             lines = [it for it in (ROOT / "packaging/recommended/larder.conf").read_text().splitlines() if it.partition(" ")[0] not in own]
             (place / "larder.conf").write_text("\n".join([*lines, *(f"{name} {value}" for name, value in own.items())]))
             self.commands.append([os.environ["LARDER"], "server", place / "larder.conf"])
@@ -49,6 +51,9 @@ class Cluster:
 
     def invalidations(self) -> int:
         return sum(it.info("stats")["cache_invalidations"] for it in self.admins)
+
+    def writes(self) -> int:
+        return sum(it.info("persistence")["rdb_changes_since_last_save"] for it in self.admins)
 
     def fail_over(self) -> None:
         replica = next(it for it in self.admins if it.info("replication")["role"] != "master")
@@ -87,10 +92,12 @@ class Frameworks(unittest.TestCase):
 
     def change(self, port: int, row: str, query: str = "") -> None:
         """Next.js may answer before it has revalidated, so this waits until the server has the invalidation."""
-        before = self.cluster.invalidations()
+        # With a profile, the entries stay, and only the time of the revalidation is written.
+        count = self.cluster.writes if "profile=" in query else self.cluster.invalidations
+        before = count()
         versions[row] += 1
         get(port, query or f"/invalidate?tag={row}")
-        until(lambda: query.startswith("/api") or self.cluster.invalidations() > before)
+        until(lambda: query.startswith("/api") or count() > before)
 
     def expiry_and_failover(self, ports: list[int], expire: Callable[[], None]) -> None:
         self.one_render(ports, "/item/a")
