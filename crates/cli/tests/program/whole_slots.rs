@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use larder_testing::{Client, ClusterClient, Folder, free_ports, until};
+use larder_testing::{Client, ClusterClient, Folder, Server, free_ports, until};
 
+use crate::harness::larder;
 use crate::harness::nodes::{ask, ask_any, ask_error, check_all_the_time, id_of, join, node};
 
 const KEYS: usize = 200;
@@ -62,6 +64,31 @@ fn slots_move_whole_under_load() {
         ask_any(first + 2, "DBSIZE") == ask_any(first + 1, "DBSIZE")
     });
     drop(nodes);
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn with_keepers_an_older_snapshot_brings_back_no_keys_of_slots_that_have_left() {
+    let mut cluster = larder().option("save", "3600 1").cluster(3, 0).start();
+    cluster[0].ask("CLUSTER KEEPERS ON");
+    until("all know that", || (0..3).all(|node| !cluster[node].ask("CLUSTER ROSTER").is_nil()));
+    // Their slots are 3300 and 5061.
+    cluster[0].connect().pipeline(["SET b moves", "SET bar stays", "SAVE"]);
+    begin(cluster[0].port, "0 4095", cluster[1].port);
+    assert_eq!(wait_for_end(cluster[0].port).0, "success");
+    let is_deleted = |node: &Server| node.ask("CLUSTER COUNTKEYSINSLOT 3300") == 0;
+    until("the moved key is deleted", || is_deleted(&cluster[0]));
+    // The node stops hiding slots two seconds after their move.
+    std::thread::sleep(Duration::from_secs(3));
+    for _ in 0..2 {
+        cluster[0].ask("CLUSTER SAVECONFIG");
+        cluster[0].kill().unwrap();
+        cluster[0].start_again().unwrap();
+        until("it serves", || cluster[0].ask("GET bar") == "stays");
+        assert_eq!(cluster[0].ask("KEYS *").texts(), ["bar"]);
+        until("the old copy is deleted", || is_deleted(&cluster[0]));
+    }
+    assert_eq!(cluster[1].ask("GET b"), "moves");
 }
 
 /// Gives a node so much to send that it takes a while: keys of slots below 8192.

@@ -199,6 +199,7 @@ impl Core {
             self.forget_identity();
         }
         self.reset_agent();
+        self.slots.forget_former(&SlotSet::all());
         self.push(Action::LeaveRegion);
         ok()
     }

@@ -46,6 +46,7 @@ impl Core {
         self.remove_placeholders(&roster);
         self.take_appointed_role();
         let has = self.members.my_primary().map(|node| node.slots.clone()).unwrap_or_default();
+        self.slots.forget_former(&has);
         // A roster from after a rescue gives the shards other names, so slots that seem to have moved may only have a new primary.
         let is_comparable =
             before.is_some_and(|it| it.founding == roster.founding || !has.is_empty());
@@ -65,6 +66,7 @@ impl Core {
         self.review_imports_by_roster();
         if !roster.is_active() {
             self.drop_all_imports();
+            self.slots.forget_former(&SlotSet::all());
         }
         if self.members.me.is_primary() && !has.difference(&had).is_empty() {
             // The source deletes its keys when it hears this.

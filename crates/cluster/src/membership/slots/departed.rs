@@ -10,6 +10,9 @@ pub(super) struct Departed {
     pub slots: SlotSet,
     /// The part of `slots` that the data plane was told to delete.
     pub deleting: SlotSet,
+    /// With keepers: slots that were once in `slots`, and have not come back. An older snapshot still has their keys, so the next
+    /// start takes them for departed again.
+    pub former: SlotSet,
     /// When slots were last added.
     pub grown: Option<Millis>,
     /// When the new owners were last pinged for a confirmation.

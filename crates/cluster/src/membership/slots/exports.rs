@@ -4,8 +4,9 @@
 //! process alone. So a request that arrives after a call-off, a restart or a failover of the source takes nothing.
 //!
 //! Every node of the shard records the slots that left, in nodes.conf too. Their keys are hidden at once. The primary deletes
-//! them when the new owner has confirmed its claim, so a restart or a failover in between leaves none behind. Keys of other
-//! foreign slots are never deleted: they may be the only copy, left by an interrupted MIGRATE.
+//! them when the new owner has confirmed its claim, so a restart or a failover in between leaves none behind. With keepers, the
+//! record outlasts the keys, because a snapshot from before the move brings them back. Keys of other foreign slots are never
+//! deleted: they may be the only copy, left by an interrupted MIGRATE.
 
 use std::collections::BTreeSet;
 
@@ -156,6 +157,9 @@ impl Core {
         for slot in self.slots.departed.slots.iter().filter(is_over).collect::<Vec<_>>() {
             self.slots.departed.slots.remove(slot);
             self.slots.departed.deleting.remove(slot);
+            if self.has_keepers() && self.members.owner(slot) != primary {
+                self.slots.departed.former.insert(slot);
+            }
             self.topology_changed();
         }
         if !is_primary {

@@ -71,6 +71,11 @@ impl Slots {
         &self.departed.slots
     }
 
+    /// Keys of these slots are no longer known to be left over from a move.
+    pub fn forget_former(&mut self, slots: &SlotSet) {
+        self.departed.former = self.departed.former.difference(slots);
+    }
+
     pub const fn are_presumed(&self) -> bool {
         self.presumed.is_some()
     }
@@ -83,7 +88,7 @@ impl Slots {
         let complete = self.imports.iter().filter(|import| import.stage.is_complete());
         conf.imports = self.imports.iter().map(|import| import.about.clone()).collect();
         conf.complete_imports = complete.map(|import| import.about.name).collect();
-        conf.departed = self.departed.slots.clone();
+        conf.departed = self.departed.slots.union(&self.departed.former);
     }
 
     pub fn restore(&mut self, conf: &NodesConf, now: Millis) {
