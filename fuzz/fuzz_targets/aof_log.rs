@@ -53,9 +53,12 @@ fn load_behind_a_seed(bytes: &[u8]) -> Option<u64> {
 }
 
 fuzz_target!(|bytes: &[u8]| {
-    let mut repaired = Vec::new();
-    if copy(Cursor::new(bytes), &mut repaired, (Checksums::Ignored, 7), &mut |_, _| true).is_ok() {
-        assert!(check_data(Cursor::new(&repaired), &mut FormOnly).is_ok(), "new checksums hold");
+    for checksums in [Checksums::Ignored, Checksums::UntilDamage] {
+        let mut repaired = Vec::new();
+        if copy(Cursor::new(bytes), &mut repaired, (checksums, 7), &mut |_, _| true).is_ok() {
+            let checked = check_data(Cursor::new(&repaired), &mut FormOnly);
+            assert!(checked.is_ok(), "new checksums hold");
+        }
     }
     let (items, error) = read(bytes);
     let (again, same) = read(BufReader::with_capacity(3, bytes));

@@ -32,6 +32,7 @@ const CLOSED_TO_SERVICE: [&str; 7] =
 const STORE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("copy").conflicts_with_all(["fix", "fix_checksums"]).requires("to"))]
 pub struct Arguments {
     /// Cut off the incomplete tail of an append-only file
     #[arg(long)]
@@ -40,10 +41,13 @@ pub struct Arguments {
     #[arg(long, conflicts_with = "fix")]
     fix_checksums: bool,
     /// Copy an append-only file without the flush or mass deletion that the check lists at this offset; may be repeated
-    #[arg(long, value_name = "OFFSET", requires = "to", conflicts_with_all = ["fix", "fix_checksums"])]
+    #[arg(long, value_name = "OFFSET", group = "copy")]
     without: Vec<String>,
-    /// The new data folder for that copy
-    #[arg(long, value_name = "FOLDER", requires = "without")]
+    /// Copy a damaged append-only file up to the damage. The copy lacks all later writes
+    #[arg(long, group = "copy")]
+    until_damage: bool,
+    /// The new data folder for either copy
+    #[arg(long, value_name = "FOLDER", requires = "copy")]
     to: Option<PathBuf>,
     /// The configuration is for another machine: do not look for its files, folders and addresses
     #[arg(long)]
@@ -76,8 +80,16 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     let (verified, deletions) = (verify(path, &mut finder), finder.found());
     // The copy of a running server's AOF may end in the middle of a command.
     let is_usable = verified.as_ref().err().is_none_or(|error| error.cut().is_some());
-    if let Some(to) = arguments.to.as_ref().filter(|_| is_usable) {
-        return crate::finish(editing::without(path, &deletions, &arguments.without, to).map(say));
+    let is_damaged = verified.as_ref().is_err_and(CheckError::is_damaged_log);
+    match &arguments.to {
+        Some(to) if arguments.until_damage && (is_usable || is_damaged) => {
+            return crate::finish(editing::until_damage(path, to).map(say));
+        }
+        Some(to) if is_usable => {
+            let copied = editing::without(path, &deletions, &arguments.without, to);
+            return crate::finish(copied.map(say));
+        }
+        _ => {}
     }
     let listing = editing::listing(path, &deletions);
     match verified {
@@ -234,6 +246,12 @@ fn refused(path: &Path, error: &CheckError, fix: bool) -> ExitCode {
     let Some((name, len)) = error.cut() else {
         if fix {
             eprintln!("{NOT_FIXED}");
+        }
+        if error.is_damaged_log() {
+            eprintln!(
+                "Restore a backup, or keep only the writes before the damage: `larder check {} --until-damage --to NEW_FOLDER`",
+                path.display()
+            );
         }
         return ExitCode::from(1);
     };

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, Read, Seek, SeekFrom};
 
 use larder_store::Thresholds;
 
-use crate::aof::{Item, LogError, LogReader, Manifest, ManifestError, scan};
+use crate::aof::{Item, LogError, LogReader, LogReason, Manifest, ManifestError, scan};
 use crate::limits::MANIFEST_BYTES_MAX;
 use crate::rdb::{self, Version};
 
@@ -111,6 +111,21 @@ pub enum CheckError {
 }
 
 impl CheckError {
+    /// Whether a log is damaged, so that the commands before that place can still be copied.
+    pub fn is_damaged_log(&self) -> bool {
+        match self {
+            CheckError::Log(error) => !error.is_torn() && !matches!(error.reason, LogReason::Io(_)),
+            CheckError::TornInside(_) => true,
+            CheckError::Part { error, .. } => error.is_damaged_log(),
+            CheckError::Rdb(_)
+            | CheckError::Trailing(..)
+            | CheckError::Command(..)
+            | CheckError::Manifest(_)
+            | CheckError::Io(_)
+            | CheckError::Unknown => false,
+        }
+    }
+
     /// The name of the file that a manifest names (`None`: the file itself), and the length to which it must be cut,
     /// if nothing but a torn tail is wrong.
     pub fn cut(&self) -> Option<(Option<&str>, u64)> {

@@ -1,10 +1,11 @@
-//! The parts of `larder check` that take a mistake out of an AOF: the list of its deletions, a copy without some of them, and new
-//! checksums for an AOF that was edited by hand. It must never change a command in the original files.
+//! The parts of `larder check` that take a mistake out of an AOF: the list of its deletions, a copy without some of them, a copy
+//! up to its damage, and new checksums for an AOF that was edited by hand. It must never change a command in the original files.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, BufReader, BufWriter, Write};
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use larder_admin::restore::values::shown;
@@ -16,6 +17,7 @@ use larder_server::startup::deletions::{Deletion, Finder};
 
 use super::{BUFFER_BYTES, beside};
 use crate::cluster::console;
+use crate::display::plural;
 
 /// The table of an AOF's last deletions, with the way to undo one. Empty if it has none.
 pub fn listing(path: &Path, deletions: &[Deletion]) -> String {
@@ -60,26 +62,28 @@ fn parts(path: &Path) -> Result<(Option<Manifest>, Vec<PathBuf>), CheckError> {
     Ok((Some(manifest), files))
 }
 
-/// Copies one file, and syncs the copy.
+/// Copies one file, and syncs the copy. Returns how many bytes at its end are left out.
 fn copy_file(
     from: &Path,
     to: &File,
     checksums: Checksums,
     keeps: &mut dyn FnMut(u64, &[Vec<u8>]) -> bool,
-) -> Result<(), String> {
-    let mut attempt = || -> Result<(), CheckError> {
+) -> Result<u64, String> {
+    let mut attempt = || -> Result<u64, CheckError> {
         let mut operator = console::operator(false);
         let source = BufReader::with_capacity(BUFFER_BYTES, File::open(from)?);
+        let len = source.get_ref().metadata()?.len();
         let (mut sink, mut shown_mib) = (BufWriter::with_capacity(BUFFER_BYTES, to), 0);
         let seed = RandomState::new().hash_one(from);
-        copy(source, &mut sink, (checksums, seed), &mut |offset, args| {
+        let end = copy(source, &mut sink, (checksums, seed), &mut |offset, args| {
             if std::mem::replace(&mut shown_mib, offset >> 20) != offset >> 20 {
                 operator.progress(&format!("Copied {shown_mib} MiB of {}.", from.display()));
             }
             keeps(offset, args)
         })?;
         sink.flush()?;
-        Ok(to.sync_all()?)
+        to.sync_all()?;
+        Ok(len.saturating_sub(end))
     };
     attempt().map_err(|error| format!("{}: {error}", from.display()))
 }
@@ -97,31 +101,72 @@ pub fn without(
 ) -> Result<String, String> {
     let chosen =
         offsets.iter().map(|offset| choose(found, offset)).collect::<Result<Vec<_>, _>>()?;
+    let (mut finder, mut left_out) = (Finder::default(), 0);
+    write_folder(path, to, &mut |name, file, sink| {
+        finder.begin_file(name);
+        copy_file(file, sink, Checksums::Required, &mut |offset, args| {
+            finder.take(offset, None, args);
+            let goes = chosen.iter().any(|deletion| finder.is_part(deletion, offset, args));
+            left_out += usize::from(goes);
+            !goes
+        })?;
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(copied(to, &format!("without {}", plural(left_out, "command"))))
+}
+
+/// Writes the AOF into a new data folder, up to its first damage. Later files build on the lost writes, so they are left out too.
+pub fn until_damage(path: &Path, to: &Path) -> Result<String, String> {
+    let mut extent = "with all its writes, because it has no damage".to_owned();
+    write_folder(path, to, &mut |_, file, sink| {
+        let lost = copy_file(file, sink, Checksums::UntilDamage, &mut |_, _| true)?;
+        if lost == 0 {
+            return Ok(ControlFlow::Continue(()));
+        }
+        extent = format!(
+            "without the last {lost} bytes of {}, and without any later file",
+            name_of(file).display()
+        );
+        Ok(ControlFlow::Break(()))
+    })?;
+    Ok(copied(to, &extent))
+}
+
+fn copied(to: &Path, extent: &str) -> String {
+    format!(
+        "{0} has the AOF {extent}. The original is unchanged.\nStart a single server on it: `larder server --dir {0} --appendonly yes`",
+        to.display()
+    )
+}
+
+/// Makes a data folder from the files of an AOF. `fill` gets each file's name in the manifest, its path and its empty copy, and says
+/// whether to go on with the next file.
+fn write_folder(
+    path: &Path,
+    to: &Path,
+    fill: &mut dyn FnMut(&str, &Path, &File) -> Result<ControlFlow<()>, String>,
+) -> Result<(), String> {
     let failed = |error: io::Error| format!("{}: {error}", to.display());
-    let (manifest, files) = parts(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let (mut manifest, files) =
+        parts(path).map_err(|error| format!("{}: {error}", path.display()))?;
     if to.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(format!("{} is not empty. Name a new folder.", to.display()));
     }
     // The default names let a server start there without further options.
     let folder = if manifest.is_some() { to.join("appendonlydir") } else { to.to_path_buf() };
     fs::create_dir_all(&folder).map_err(failed)?;
-    let (mut finder, mut left_out) = (Finder::default(), 0);
     let unfinished = folder.join("temp-copy.aof");
-    for file in &files {
-        finder.begin_file(&if manifest.is_some() {
-            name_of(file).to_string_lossy()
-        } else {
-            "".into()
-        });
+    for (count, file) in (1_usize..).zip(&files) {
+        let listed = manifest.as_ref().map(|_| name_of(file));
         let draft = Draft::write(&unfinished, SHARED, b"").map_err(failed)?;
-        copy_file(file, draft.file(), Checksums::Required, &mut |offset, args| {
-            finder.take(offset, None, args);
-            let goes = chosen.iter().any(|deletion| finder.is_part(deletion, offset, args));
-            left_out += usize::from(goes);
-            !goes
-        })?;
-        let name = if manifest.is_some() { name_of(file) } else { OsStr::new("appendonly.aof") };
-        draft.commit(&folder.join(name)).map_err(failed)?;
+        let next = fill(&listed.unwrap_or_default().to_string_lossy(), file, draft.file())?;
+        draft
+            .commit(&folder.join(listed.unwrap_or(OsStr::new("appendonly.aof"))))
+            .map_err(failed)?;
+        if let (ControlFlow::Break(()), Some(manifest)) = (next, &mut manifest) {
+            manifest.increments.truncate(count - usize::from(manifest.base.is_some()));
+            break;
+        }
     }
     if let Some(manifest) = manifest {
         let written = Draft::write(&unfinished, SHARED, &manifest.render(true));
@@ -129,12 +174,7 @@ pub fn without(
             .and_then(|it| it.commit(&folder.join("appendonly.aof.manifest")))
             .map_err(failed)?;
     }
-    sync_parent(&folder).map_err(failed)?;
-    Ok(format!(
-        "{0} has the AOF without {1}. The original is unchanged.\nStart a single server on it: `larder server --dir {0} --appendonly yes`",
-        to.display(),
-        crate::display::plural(left_out, "command")
-    ))
+    sync_parent(&folder).map_err(failed)
 }
 
 /// The deletion at an offset, which may be given as `FILE:OFFSET`.

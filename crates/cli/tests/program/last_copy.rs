@@ -242,6 +242,32 @@ fn the_refusal_of_an_edited_aof_names_a_cure_that_works() {
 }
 
 #[test]
+fn a_damaged_aof_is_copied_without_the_changed_value_and_all_later_files() {
+    let (folder, rescued) = (Folder::new("damaged"), Folder::new("rescued"));
+    let (mut server, manifest) = after_mistake(&folder, |server| _ = server.ask("SET price 100"));
+    server.ask_closing("SHUTDOWN");
+    server.wait().unwrap();
+    let file = folder.path("appendonlydir/appendonly.aof.1.incr.aof");
+    let damaged = fs::read_to_string(&file).unwrap().replace("$3\r\n100\r\n", "$3\r\n900\r\n");
+    fs::write(&file, &damaged).unwrap();
+    let later = "*3\r\n$3\r\nSET\r\n$5\r\nlater\r\n$1\r\nv\r\n";
+    fs::write(folder.path("appendonlydir/later.aof"), later).unwrap();
+    let listed = fs::read_to_string(&manifest).unwrap();
+    let files = listed.lines().filter(|line| line.starts_with("file "));
+    let files: Vec<&str> = files.chain(["file later.aof seq 2 type i\n"]).collect();
+    fs::write(&manifest, files.join("\n")).unwrap();
+
+    assert!(refusal(&["check", &manifest]).contains("--until-damage --to NEW_FOLDER"));
+    let to = rescued.0.display().to_string();
+    let said = text(&run(&["check", &manifest, "--until-damage", "--to", &to]));
+    assert!(said.contains("bytes of appendonly.aof.1.incr.aof"), "{said}");
+    assert_eq!(fs::read_to_string(&file).unwrap(), damaged);
+    let copy = larder().dir(&rescued).option("appendonly", "yes").start();
+    assert_eq!(copy.ask("EXISTS price order:0 later"), 0);
+    assert_eq!(copy.ask("DBSIZE"), 300);
+}
+
+#[test]
 fn a_snapshot_whose_keys_are_dropped_after_the_start_is_kept() {
     let empty = larder().option("repl-diskless-sync-delay", 0).start();
     let follows = format!("replicaof 127.0.0.1 {}", empty.port);

@@ -1,12 +1,12 @@
-//! Copies a file of an AOF with new checksums, and without chosen commands. The copy has no replication position, because its data is
-//! no longer that of the history: a server that loads it begins a new one. It opens no file.
+//! Copies a file of an AOF with new checksums, and without chosen commands or a damaged rest. The copy has no replication position,
+//! because its data is no longer that of the history: a server that loads it begins a new one. It opens no file.
 
 use std::io::{self, BufRead, Read, Seek, SeekFrom, Write};
 
 use larder_protocol::encode::encode_command;
 use larder_store::Thresholds;
 
-use super::log::{Item, LogReader, checksum_line, timestamp_line};
+use super::log::{Item, LogReader, LogReason, checksum_line, timestamp_line};
 use super::scan::scan;
 use crate::check::CheckError;
 use crate::crc64::Crc64;
@@ -20,11 +20,14 @@ const STRETCH_BYTES: usize = 1 << 20;
 pub enum Checksums {
     /// They must hold. An incomplete end, as a copy of a running server's AOF has it, is left out.
     Required,
+    /// The copy ends before the first damage, with the last command that a checksum proves to be right.
+    UntilDamage,
     /// The file was edited by hand. Every command must be whole then, since a wrong length could swallow all later ones.
     Ignored,
 }
 
 /// Copies a file. `keeps` gets the offset and the words of each command. `seed` is a random number for the new checksums.
+/// Returns how many bytes of the source the copy stands for.
 ///
 /// # Errors
 /// Where and why the source breaks, or the error of the sink.
@@ -33,16 +36,21 @@ pub fn copy<R: BufRead + Seek>(
     sink: &mut dyn Write,
     (checksums, seed): (Checksums, u64),
     keeps: &mut dyn FnMut(u64, &[Vec<u8>]) -> bool,
-) -> Result<(), CheckError> {
+) -> Result<u64, CheckError> {
     let start = preamble_len(&mut source)?;
     let end = match checksums {
         Checksums::Required => scan(&mut source, start)?.end,
+        Checksums::UntilDamage => match scan(&mut source, start) {
+            Ok(found) => found.end,
+            Err(error) if matches!(error.reason, LogReason::Io(_)) => return Err(error.into()),
+            Err(_) => proven_end(&mut source, start)?,
+        },
         Checksums::Ignored => source.seek(SeekFrom::End(0))?,
     };
     source.rewind()?;
     io::copy(&mut (&mut source).take(start), sink)?;
     if start > 0 && start == end {
-        return Ok(());
+        return Ok(end);
     }
     let seed = Crc64::continued(seed);
     let mut out = Sealer { sink, seed, written: start, stretch: Vec::new() };
@@ -61,7 +69,27 @@ pub fn copy<R: BufRead + Seek>(
         }
     }
     // The second note says that the last stretch was on disk, so that damage in it is not taken for a power cut's.
-    Ok(out.seal().and_then(|()| out.seal())?)
+    out.seal()?;
+    out.seal()?;
+    Ok(end)
+}
+
+/// Where the commands of a damaged log end that can be trusted. A changed value still reads as a whole command, so only a checksum
+/// proves one. In a log without checksums, such as Redis's, all whole commands count.
+fn proven_end(source: &mut (impl BufRead + Seek), start: u64) -> Result<u64, CheckError> {
+    source.seek(SeekFrom::Start(start))?;
+    let (mut reader, mut proven) = (LogReader::skimming(source, start), None);
+    loop {
+        match reader.next_item() {
+            Ok(Some(Item::Verified { .. })) => proven = Some(reader.whole()),
+            Ok(Some(_)) => {}
+            Err(error) if matches!(error.reason, LogReason::Io(_)) => return Err(error.into()),
+            Err(error) if matches!(error.reason, LogReason::Checksum { .. }) => {
+                return Ok(proven.unwrap_or(start));
+            }
+            Err(_) | Ok(None) => return Ok(proven.unwrap_or(reader.whole())),
+        }
+    }
 }
 
 /// The length of the RDB data that the file begins with, or 0.
@@ -125,6 +153,37 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_copy_until_the_damage_has_the_stretches_before_it_and_nothing_else(
+            stretches in 1..8_usize,
+            place: prop::sample::Index,
+            change in 1..=u8::MAX,
+        ) {
+            let (mut file, mut commands, mut ends) = (Vec::new(), Vec::new(), Vec::new());
+            let mut out = Sealer { sink: &mut file, seed: Crc64::continued(3), written: 0, stretch: Vec::new() };
+            out.seal().unwrap();
+            let first = out.written;
+            for number in 0..stretches {
+                for line in ["MULTI", &format!("SET key value-{number}"), "EXEC"] {
+                    let words: Vec<Vec<u8>> = line.split(' ').map(Vec::from).collect();
+                    encode_command(&mut out.stretch, &words);
+                    commands.push(words);
+                }
+                let last_command = out.written + out.stretch.len() as u64;
+                out.seal().unwrap();
+                ends.push(last_command);
+            }
+            out.seal().unwrap();
+            let at = first + place.index(usize::try_from(ends[stretches - 1] - first).unwrap()) as u64;
+            let byte = &mut file[usize::try_from(at).unwrap()];
+            *byte = byte.wrapping_add(change);
+            let kept = commands_of(&copied(&file, Checksums::UntilDamage, None).unwrap());
+            prop_assert!(commands.starts_with(&kept) && kept.len().is_multiple_of(3));
+            // Damage in a stretch's own checksum costs that stretch too.
+            let before = ends.iter().filter(|end| **end <= at).count();
+            prop_assert!(kept.len() / 3 + 1 >= before, "{} of {before}", kept.len() / 3);
+        }
+
         #[test]
         fn a_copy_lacks_only_the_chosen_command_and_its_checksums_hold(
             values in proptest::collection::vec(any::<Vec<u8>>(), 1..20),
