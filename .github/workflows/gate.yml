@@ -56,7 +56,7 @@ jobs:
       - run: target/release/larder cli set greeting hello
       - run: test "$(target/release/larder cli get greeting)" = hello
       - run: target/release/larder cluster status
-      - run: curl --fail --silent --show-error --output /dev/null http://127.0.0.1:8000/
+      - run: curl --fail --silent --show-error --output /dev/null http://127.0.0.1:8379/
       - run: target/release/larder down
       - if: failure()
         run: cat larder-cluster/up.log

@@ -73,7 +73,8 @@ pub const EXTRA_PORTS: &[ExtraPort] = &[
     ExtraPort {
         option: "http-port",
         value: |config| config.http_port,
-        default: 8000,
+        // The development servers of Django, FastAPI and Laravel want port 8000.
+        default: 8379,
         announce: |address| format!("Status page: http://{address}/"),
     },
 ];
