@@ -370,6 +370,7 @@ SCENARIOS = {
     "rollback": lifecycle.roll_back,
     "names": lifecycle.keep_names,
     "dependency": lifecycle.install_as_dependency,
+    "smaller": lifecycle.lower_memory,
     "upgrade": lifecycle.upgrade_old_release,
     "endpoint": endpoint.check,
     "operate": operate,

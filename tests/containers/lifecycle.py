@@ -104,6 +104,30 @@ def install_as_dependency(kubelet: Kubelet) -> None:
     print("  installed as a dependency under two aliases, without volumes or passwords")
 
 
+def lower_memory(kubelet: Kubelet) -> None:
+    """No pod of a full cache may outgrow its new limit. The sandbox has no limits, so `nodes.config` stands for 70 % of each."""
+
+    def nodes(mib: int) -> Object:
+        resources = {part: {"memory": f"{mib}Mi"} for part in ["requests", "limits"]}
+        return {"config": f"workers 1\nmaxmemory {mib * 7 // 10}mb", "resources": resources}
+
+    # Otherwise a rewrite might shorten the AOF by chance.
+    options = {"cluster-node-timeout": 10000, "auto-aof-rewrite-percentage": 0}
+    cache = Release(kubelet, "small", {"nodes": nodes(256), "options": options, "keyGroups": {"rails": "db=2 evict"}})
+    cache.await_whole()
+    groups = cache.connect(7000).config_get("key-groups")["key-groups"]
+    assert all(name in groups for name in ["jobs", "sessions", "rails"]), groups
+    cache.fill()
+    cache.upgrade(nodes=nodes(128))
+    cache.await_whole()
+    for pod in cache.pods():
+        memory = cache.connect(7000, pod).info("memory")
+        assert memory["used_memory_peak"] < 128 << 20 and memory["maxmemory"] == 89 << 20, memory
+    assert cache.filler_bytes() > 50 << 20
+    print("  a full cache moved into pods of half the size, and none outgrew its limit")
+    cache.uninstall()
+
+
 def upgrade_old_release(kubelet: Kubelet) -> None:
     values = {"nodes": {"config": "workers 1"}, "noLoss": True, "options": {"cluster-node-timeout": 10000}}
     if program := os.environ.get("LARDER_UPGRADE_FROM"):

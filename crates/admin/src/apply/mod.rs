@@ -245,8 +245,11 @@ impl Applier {
         sets_users: bool,
     ) -> Result<Outcome, Failure> {
         let mut changes = Vec::new();
-        if let Some(options) = &declaration.options {
-            changes.extend(declared::option_changes(session, options)?);
+        if let Some(mut options) = declaration.options.clone() {
+            if let Some(rollout) = &start.rollout {
+                rollout.limit_memory(session.survey(), &mut options);
+            }
+            changes.extend(declared::option_changes(session, &options)?);
         }
         if declaration.no_loss.unwrap_or(session.layout().is_no_loss) {
             // The mode has stored this option, so the declaration need not name it.

@@ -1,10 +1,15 @@
 //! Replaces the outdated pods of a StatefulSet whose update strategy is `OnDelete`. Kubernetes' own rolling update of parallel
 //! pods ignores those with lower numbers. This one must never stop a working pod while another copy is missing.
 
+use std::collections::BTreeMap;
+
+use larder_base::number::parse_memory;
+use larder_cluster::NodeId;
 use serde_json::Value;
 
 use super::pod_watch;
 use super::stateful_set::{StatefulSet, text};
+use crate::info::Info;
 use crate::operation::{Failure, Operator, Session, protection, unrest};
 use crate::survey::Survey;
 
@@ -12,6 +17,9 @@ use crate::survey::Survey;
 const SERVER: &str = "larder";
 /// The share of a container's memory that its data may take.
 const DATA_PERCENT: u64 = 70;
+/// The share of that which a node keeps while its pod shrinks. A full cache exceeds its limit a little now and then.
+const SHRUNK_PERCENT: u64 = 95;
+const MAXMEMORY: &str = "maxmemory";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -109,6 +117,23 @@ impl Rollout {
         }
     }
 
+    /// Lowers the declared `maxmemory` until all pods have their smaller size. A node evicts nothing while it loads or replicates,
+    /// so the primaries must have made room before the first pod restarts.
+    pub fn limit_memory(&self, survey: &Survey, options: &mut BTreeMap<String, String>) {
+        let shrinks = self.pods.iter().any(|pod| pod.shrinks);
+        let Some(bytes) = self.data_bytes_max.filter(|_| shrinks) else { return };
+        let limit = bytes / 100 * SHRUNK_PERCENT;
+        let is_enough = match options.get(MAXMEMORY).and_then(|it| parse_memory(it.as_bytes())) {
+            Some(declared) => (1..=limit).contains(&declared),
+            None => survey.layout.owners().all(|node| {
+                survey.info(node.id).and_then(Info::memory_limit).is_some_and(|it| it < limit)
+            }),
+        };
+        if !is_enough {
+            options.insert(MAXMEMORY.to_owned(), limit.to_string());
+        }
+    }
+
     /// Restarts the next pod if that is safe. It succeeds only once no pod is outdated.
     pub fn advance(&self, session: &mut Session, allows_eviction: bool) -> Result<(), Failure> {
         // Primaries come last, so that each shard fails over once, and to a pod that is up to date.
@@ -129,8 +154,12 @@ impl Rollout {
         if let Some(problem) = unrest(session.survey()) {
             return Err(Failure::passing(problem));
         }
-        if let Some(bytes) = self.data_bytes_max.filter(|_| next.shrinks && !allows_eviction) {
-            protection::check_restart(session.survey(), bytes)?;
+        if let Some(bytes) = self.data_bytes_max.filter(|_| next.shrinks) {
+            session.wait_until(|survey| still_evicting(survey, bytes))?;
+            if !allows_eviction {
+                protection::check_restart(session.survey(), bytes)?;
+            }
+            rewrite_aof(session, next)?;
         }
         self.set.evict(&next.name, &next.uid)?;
         Err(Failure::passing(format!("The pod {} restarts with its new template.", next.name)))
@@ -138,9 +167,50 @@ impl Rollout {
 }
 
 /// The first label of a node's host name is the name of its pod.
+fn node_of(survey: &Survey, pod: &Pod) -> Option<NodeId> {
+    let mut lines = survey.layout.nodes.iter().filter_map(|node| survey.state(node.id)?.myself());
+    lines.find(|line| line.hostname.split('.').next() == Some(pod.name.as_str())).map(|it| it.id)
+}
+
 fn owns_slots(survey: &Survey, pod: &Pod) -> bool {
-    let mut owners = survey.layout.owners().filter_map(|node| survey.state(node.id)?.myself());
-    owners.any(|line| line.hostname.split('.').next() == Some(pod.name.as_str()))
+    node_of(survey, pod).is_some_and(|id| survey.layout.owners().any(|node| node.id == id))
+}
+
+/// Names a primary that has more data than `bytes`, and is still evicting.
+fn still_evicting(survey: &Survey, bytes: u64) -> Option<String> {
+    let is_over = |info: &Info| info.counted_memory() > bytes && info.can_evict();
+    let node = survey.layout.owners().find(|node| survey.info(node.id).is_some_and(is_over))?;
+    Some(format!("Node {} is evicting keys to fit into its new pod.", node.address))
+}
+
+/// A start replays the AOF in memory, with the keys that were evicted later. A rewritten one has only today's keys.
+fn rewrite_aof(session: &mut Session, pod: &Pod) -> Result<(), Failure> {
+    let survey = session.survey();
+    let has_aof = |id: &NodeId| survey.info(*id).is_some_and(|it| it.text("aof_enabled") == "1");
+    let Some(id) = node_of(survey, pod).filter(has_aof) else { return Ok(()) };
+    let rewriting = |survey: &Survey| {
+        let fields = ["aof_rewrite_in_progress", "aof_rewrite_scheduled"];
+        let is_idle =
+            survey.info(id).is_some_and(|info| fields.iter().all(|it| info.text(it) == "0"));
+        (!is_idle).then(|| format!("The pod {} rewrites its AOF.", pod.name))
+    };
+    let wait = |session: &mut Session| {
+        let obstacle = session.wait_at_most(session.patience_for(id), rewriting);
+        obstacle.map_or(Ok(()), |obstacle| Err(Failure::passing(obstacle)))
+    };
+    // One that runs already may have begun before the eviction.
+    wait(session)?;
+    session.call(id, &["BGREWRITEAOF"])?;
+    wait(session)?;
+    if session.survey().info(id).is_some_and(|it| it.text("aof_last_bgrewrite_status") == "ok") {
+        // The rewrite may have taken minutes.
+        return unrest(session.survey()).map_or(Ok(()), |problem| Err(Failure::passing(problem)));
+    }
+    Err(Failure::new(format!(
+        "The pod {} cannot rewrite its AOF, which its new size needs.",
+        pod.name
+    ))
+    .advise("Its log tells why. Check the room on its volume."))
 }
 
 /// One of several unready pods may be the survivor of an outage, with the only copy of its keys.
