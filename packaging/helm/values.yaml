@@ -45,6 +45,10 @@ oncall:
 # `appendonly yes` and `cluster-node-timeout 3000`.
 options: {}
 
+# Key groups besides the recommended `jobs` and `sessions`. An entry with one of those names replaces that group.
+#   {rails: "db=2 evict", express: "prefix=sess: keep"}
+keyGroups: {}
+
 image:
   # The name under which you have pushed the image.
   repository: larder

@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import yaml
-from control_plane import NAMESPACE, ControlPlane, Object
+from control_plane import CORE, NAMESPACE, ControlPlane, Object
 from kubelet import Kubelet
 from release import CHART, OWN_SECRETS
 
@@ -51,6 +51,8 @@ WRONG: list[tuple[Object, str]] = [
     ({"options": {"proto-max-bulk-len": "1kb"}}, "must be between"),
     ({"options": {"key-groups": "jobs prefix=bull:* keep"}}, "without wildcards"),
     ({"options": {"key-groups": "jobs keep"}}, "key-groups needs"),
+    ({"keyGroups": {"rails": "evict"}}, "keyGroups: key-groups needs"),
+    ({"keyGroups": {"rails": "db=2 evict"}, "options": {"key-groups": "jobs db=1 keep"}}, "cannot be combined"),
     ({"options": {"notify-keyspace-events": "kea"}}, "KEA or Ex"),
     ({"options": {"client-output-buffer-limit": "pubsub 32Mi 8Mi 60"}}, "pubsub 32mb"),
     ({"nodes": {"config": "save 900\nsave 60 1000"}}, "save needs"),
@@ -74,6 +76,25 @@ def check_policies(text: str) -> None:
     assert all({"podSelector": {}} in policy["spec"]["ingress"][0]["from"] for policy in policies)
 
 
+def check_key_groups(plane: ControlPlane) -> None:
+    values = {"keyGroups": {"rails": "db=2 evict", "jobs": "db=1 keep"}, "nodes": {"config": "key-groups locks prefix=lock: keep"}}
+    sessions = "sessions prefix=session: prefix=:1:django.contrib.sessions keep"
+    assert f"{sessions} locks prefix=lock: keep jobs db=1 keep rails db=2 evict" in render(plane, values)
+    assert render(plane, values).count("jobs prefix=bull:") == 1, "only the nodes' file has the replaced group"
+
+
+def check_tls_is_fixed(plane: ControlPlane) -> None:
+    def mode(secret: str) -> Object:
+        objects = yaml.safe_load_all(render(plane, {"tls": {"secret": secret}}))
+        return next(one for one in objects if one and one["metadata"]["name"] == "other-tls-mode")
+
+    path = f"{CORE}/configmaps/other-tls-mode"
+    plane.call("POST", f"{CORE}/configmaps", mode("first"))
+    plane.call("PUT", path, mode("renewed"))
+    assert b"immutable" in plane.request("PUT", path, mode(""))[1]
+    plane.call("DELETE", path)
+
+
 def check(kubelet: Kubelet) -> None:
     plane = kubelet.plane
     assert not any(path.is_symlink() for path in Path(CHART).rglob("*"))
@@ -88,6 +109,8 @@ def check(kubelet: Kubelet) -> None:
     for secrets in [[], ["--set=auth.existingSecret=login"], ["--set=nodes.existingSecret=nodes"]]:
         assert "replace the generated passwords" in plane.helm("template", "other", CHART, *secrets, succeeds=False)
     check_policies(render(plane, {"haproxy": {"enabled": True}}))
+    check_key_groups(plane)
+    check_tls_is_fixed(plane)
 
     text = render(plane, USUAL)
     assert text == render(plane, USUAL)

@@ -32,6 +32,9 @@
 {{- range $name, $value := .Values.options }}
 {{- include "larder.checkOption" (list $known "options" $name (include "larder.text" $value)) }}
 {{- end }}
+{{- range $name, $rule := .Values.keyGroups }}
+{{- include "larder.checkOption" (list $known "keyGroups" "key-groups" (print $name " " $rule)) }}
+{{- end }}
 {{- range splitList "\n" .Values.nodes.config }}
 {{- range $name, $text := omit (include "larder.parse" . | fromJson) "include" "loadmodule" "rename-command" "user" }}
 {{- include "larder.checkOption" (list $known "nodes.config" $name (regexReplaceAll `["']*\s[\s"']*` $text " " | trim)) }}

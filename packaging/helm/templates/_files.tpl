@@ -65,6 +65,22 @@ storage-provider flash /tier
 {{ .Values.nodes.config }}
 {{- end }}
 
+{{/* The options that the cluster is to store, as JSON. A stored key-groups replaces the file's lines, so it must repeat them. */}}
+{{- define "larder.options" -}}
+{{- $options := .Values.options | default dict | deepCopy }}
+{{- with .Values.keyGroups }}
+{{- if hasKey $options "key-groups" }}{{ fail "options.key-groups replaces all groups, so it cannot be combined with keyGroups. Move your own groups to keyGroups." }}{{ end }}
+{{- $groups := list }}
+{{- range regexFindAll `(?mi)^[ \t]*key-groups[ \t].*` (include "larder.conf" $) -1 }}
+{{- $group := regexReplaceAll `^\s*\S+\s+` . "" | trim | trimAll `"'` }}
+{{- if not $group }}{{ $groups = list }}{{ else if not (hasKey $.Values.keyGroups (regexFind `\S+` $group)) }}{{ $groups = append $groups $group }}{{ end }}
+{{- end }}
+{{- range $name, $rule := . }}{{ $groups = print $name " " $rule | append $groups }}{{ end }}
+{{- $_ := join " " $groups | set $options "key-groups" }}
+{{- end }}
+{{- toJson $options }}
+{{- end }}
+
 {{/* The users whose Secrets have `password` and `previous`. */}}
 {{- define "larder.users" -}}
 {{- $rules := .Values.auth.rules -}}
@@ -113,7 +129,7 @@ allowRisk: {{ not .Values.zones.required }}
 {{- with .Values.restoreFrom }}
 restoreFrom: {{ quote . }}
 {{- end }}
-options: {{ .Values.options | default dict | toJson }}
+options: {{ include "larder.options" . }}
 users:
   {{- range $name, $user := include "larder.users" . | fromYaml }}
   {{ quote $name }}:

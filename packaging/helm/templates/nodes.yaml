@@ -7,6 +7,20 @@ metadata:
   annotations: {larder/chart: {{ quote .Chart.Name }}}
 data:
   larder.conf: | {{- include "larder.conf" . | nindent 4 }}
+{{- if not (include "larder.seesCluster" .) }}
+---
+# Nodes with and without TLS cannot form one cluster. This rendering cannot refuse such a change, so the API server does, and Argo CD
+# stops at this wave.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "larder.name" $ }}-tls-mode
+  {{- include "larder.metadata" (list $ "") | nindent 2 }}
+  annotations: {argocd.argoproj.io/sync-wave: "-1"}
+immutable: true
+data:
+  tls: {{ ternary "off" "on" (empty .Values.tls.secret) | quote }}
+{{- end }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
