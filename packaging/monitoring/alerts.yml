@@ -119,7 +119,7 @@ groups:
           severity: warning
         annotations:
           summary: "The replicas of {{ $labels.instance }} keep needing full syncs."
-          description: "Check the network, repl-backlog-size and client-output-buffer-limit."
+          description: "The primary's log says why the links end. Check the network and its free disk space."
 
       - alert: LarderMemoryAlmostFull
         # A cache that evicts is full by design. A volatile policy evicts nothing while no key has a TTL.

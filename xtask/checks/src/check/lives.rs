@@ -2,7 +2,7 @@
 //! step it kills both, and compares what a start finds. The kill is a copy of the frozen server's folder, so the life can go on.
 //!
 //! Every write raises the key `version`. Larder must find at least Valkey's version, with all keys that belong to it. The exceptions
-//! are those of docs/operate/single-server.md, "Differences from Valkey".
+//! are those of architecture/compatibility.md, "Data after a crash".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
