@@ -115,7 +115,7 @@ def lower_memory(kubelet: Kubelet) -> None:
     options = {"cluster-node-timeout": 10000, "auto-aof-rewrite-percentage": 0}
     cache = Release(kubelet, "small", {"nodes": nodes(256), "options": options, "keyGroups": {"rails": "db=2 evict"}})
     cache.await_whole()
-    groups = cache.connect(7000).config_get("key-groups")["key-groups"]
+    groups = cache.pods()[0].run([manifests.LARDER, "cli", "localhost:7000", "--user=larder", "config", "get", "key-groups"]).stdout
     assert all(name in groups for name in ["jobs", "sessions", "rails"]), groups
     cache.fill()
     cache.upgrade(nodes=nodes(128))
