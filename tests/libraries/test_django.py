@@ -37,7 +37,7 @@ from django_redis.cache import RedisCache as DjangoRedis
 from larder_cache import AsyncCache, Cache, CacheError, WriteBehind, add_tags
 from larder_cache.django import LarderCache, cache_page
 from larder_cache.testing import AsyncMemoryClient, MemoryClient
-from stage import HERE, User, cluster, folder, names, reserve_port, server, until
+from stage import HERE, Server, User, cluster, folder, names, reserve_port, server, until
 from test_manual import file_of, write_django_app
 
 numbers = itertools.count()
@@ -458,6 +458,37 @@ class Pages(unittest.TestCase):
                 fragment = engines["django"].from_string("{% load larder_cache %}{% cache None f using=alias %}{{ it }}{% endcache %}")
                 assert len({get(), get()}) == len({fragment.render({"alias": alias, "it": it}) for it in "ab"}) == renders
         assert (caches["down"].get("k", 1), caches["down"].get_many("k"), caches["down"].set("k", 1)) == (1, {}, None)
+
+
+class Sessions(unittest.TestCase):
+    def test_a_session_outlasts_a_short_outage_and_a_long_one_holds_only_the_first_read(self) -> None:
+        own = Server("--appendonly", "yes", "--appendfsync", "always")
+        # A busy machine may take longer to start a server than a failover takes.
+        self.enterContext(mock.patch("larder_cache._django_sessions.WAIT", 600))
+        for options in [{}, {"SOCKET_TIMEOUT": 5}]:
+            backend = LarderCache(url(own.port), {"OPTIONS": options})
+
+            def session(key: str | None = None, backend: Any = backend) -> StoredSession:
+                store = StoredSession(key)
+                store._cache = backend
+                return store
+
+            first = session()
+            first["user"] = 7
+            first.save()
+            own.kill()
+            with ThreadPoolExecutor(1) as pool:
+                user = pool.submit(session(first.session_key).get, "user")
+                time.sleep(0.3)
+                own.start()
+                assert user.result() == 7
+
+            own.kill()
+            with mock.patch("larder_cache._django_sessions.WAIT", 0):
+                assert session(first.session_key).get("user") is None
+            assert session(first.session_key).get("user") is None
+            own.start()
+            assert session(first.session_key).get("user") == 7
 
 
 def backends() -> list[tuple[Any, User]]:

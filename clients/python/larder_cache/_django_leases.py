@@ -13,6 +13,7 @@ from django.core.exceptions import ImproperlyConfigured
 from ._backlog import CLEARS, KEYS, MATCHES, Group
 from ._codecs import Codec
 from ._commits import on_commit
+from ._django_sessions import SessionReads, is_session
 from ._django_values import PlainValues, Rendered, is_value, own_patterns
 from ._engine import KNOWN_OUTAGE, Engine
 from ._globs import escaped
@@ -34,6 +35,7 @@ DEFERRED = "A deletion after a commit failed, and is repeated in the background:
 class Engines:
     values: Engine
     renders: Renders
+    sessions: SessionReads
 
 
 # Django creates a back end for each thread or task, but all of them must share their requests.
@@ -85,7 +87,7 @@ class Leases(BaseCache):
         rendered = [self._pattern(it, None) for it in ("views.decorators.cache.cache_page.*", "template.cache.*")]
         # No pattern tells cached values from sessions, so those are never emptied.
         engine = Engine(values, "", [])
-        return Engines(engine, Renders(Engine(pages, "", rendered, limited_with=engine)))
+        return Engines(engine, Renders(Engine(pages, "", rendered, limited_with=engine)), SessionReads(values.errors))
 
     @property
     def renders(self) -> Renders:
@@ -221,7 +223,11 @@ class Leases(BaseCache):
         return bool(backlog and (backlog.groups or backlog.hidden) and engines and engines.values.store.bypasses(self._name(key, version)))
 
     def get(self, key: Any, default: Any = None, version: int | None = None, *args: Any, **options: Any) -> Any:
-        return default if self._is_outdated(key, version) else super().get(key, default, version, *args, **options)
+        if self._is_outdated(key, version):
+            return default
+        if is_session(key):
+            return self._engines.sessions.repeat(partial(super().get, key, default, version, *args, **options))
+        return super().get(key, default, version, *args, **options)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None, *args: Any, **options: Any) -> Any:
         return super().get_many([key for key in keys if not self._is_outdated(key, version)], version, *args, **options)
