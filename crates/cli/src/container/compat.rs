@@ -126,11 +126,10 @@ fn user_of(folder: &Path, is_bitnami: bool) -> (u32, u32) {
     let entries = folder.read_dir().into_iter().flatten().flatten();
     let owners_of_files: Vec<u32> =
         entries.filter_map(|entry| Some(entry.metadata().ok()?.uid())).collect();
-    // A container without a volume gets the image's own empty folder, whose owner says nothing about the replaced image.
-    if is_bitnami && owner == (USER, USER) && owners_of_files.is_empty() {
-        return (BITNAMI_USER, 0);
-    }
-    choose_user(owner, folder.starts_with("/bitnami") || owners_of_files.contains(&BITNAMI_USER))
+    // A container without a volume gets an empty folder of root, which says nothing about the replaced image.
+    let is_unused = is_bitnami && owners_of_files.is_empty();
+    let was_bitnami = folder.starts_with("/bitnami") || owners_of_files.contains(&BITNAMI_USER);
+    choose_user(owner, is_unused || was_bitnami)
 }
 
 fn choose_user(owner: (u32, u32), is_bitnami: bool) -> (u32, u32) {
