@@ -30,7 +30,13 @@ pub(super) static ROWS: &[Row] = &[
     )
     .immutable(),
     Row::new("dbfilename", DBFILENAME, "dump.rdb", "Name of the RDB file.").protected(),
-    Row::new("rdbchecksum", Kind::Bool, "yes", "Protects RDB files with a checksum.").immutable(),
+    Row::new(
+        "rdbchecksum",
+        Kind::Bool,
+        "yes",
+        "Writes a checksum into RDB files, and verifies it at a load.",
+    )
+    .immutable(),
     Row::new("rdbcompression", Kind::Bool, "yes", "Compresses strings in RDB files.")
         .synonyms(&[("lzf", "yes")]),
     Row::new(

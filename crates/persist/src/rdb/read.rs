@@ -92,6 +92,7 @@ pub struct Reader<R> {
     pub(super) limits: Thresholds,
     pub(super) db: u64,
     pub(super) done: bool,
+    verifies: bool,
     scratch: decode::Scratch,
 }
 
@@ -122,7 +123,13 @@ impl<R: BufRead> Reader<R> {
 
     pub(super) fn behind_head(input: Input<R>, version: Version, limits: &Thresholds) -> Reader<R> {
         let scratch = decode::Scratch::default();
-        Reader { input, version, limits: *limits, db: 0, done: false, scratch }
+        Reader { input, version, limits: *limits, db: 0, done: false, verifies: true, scratch }
+    }
+
+    /// With `false`, a wrong checksum is no error, as `rdbchecksum no` asks.
+    #[must_use]
+    pub fn verifying(self, verifies: bool) -> Reader<R> {
+        Reader { verifies, ..self }
     }
 
     /// The version that the file says.
@@ -314,9 +321,10 @@ impl<R: BufRead> Reader<R> {
         let offset = self.input.offset();
         let expected = u64::from_le_bytes(self.input.array()?);
         // `rdbchecksum no` writes 0.
-        if expected != 0 && expected != found {
+        let checked = self.verifies && expected != 0;
+        if checked && expected != found {
             return Err(Error { offset, reason: Reason::Checksum { expected, found } });
         }
-        Ok(Item::End { checked: expected != 0 })
+        Ok(Item::End { checked })
     }
 }

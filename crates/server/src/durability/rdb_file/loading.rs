@@ -225,6 +225,7 @@ impl Load<'_> {
     ) -> Result<Loaded, String> {
         let (server, refuse) = (self.server, |error: rdb::Error| error.to_string());
         let reader = Reader::new(source, &server.engine().settings.thresholds).map_err(refuse)?;
+        let reader = reader.verifying(server.node().config().rdbchecksum);
         let mut loaded = Loaded { version: Some(reader.version()), ..Loaded::default() };
         let (mut frames, mut decoded, mut context) =
             (Frames::new(reader), Decoded::default(), None);
