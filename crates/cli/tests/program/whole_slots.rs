@@ -89,6 +89,7 @@ fn with_keepers_an_older_snapshot_brings_back_no_keys_of_slots_that_have_left() 
         until("the old copy is deleted", || is_deleted(&cluster[0]));
     }
     assert_eq!(cluster[1].ask("GET b"), "moves");
+    assert!(cluster[0].path("dump.rdb.unloaded").exists(), "the new owner has not saved the key");
 }
 
 /// Gives a node so much to send that it takes a while: keys of slots below 8192.

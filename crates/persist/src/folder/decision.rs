@@ -117,7 +117,7 @@ impl Step {
                 "The snapshot has writes that the AOF lacks, but the AOF is loaded, because the snapshot may lack all of its data",
             ),
             Step::KeepSnapshot => Some(
-                "Keys of the snapshot are dropped, because they exceed maxmemory or the primary lacks them, and the next save would lose them",
+                "Keys of the snapshot are dropped, because they exceed maxmemory, the primary lacks them or their slots have moved, and the next save would lose them",
             ),
             Step::AdoptSingleAof => {
                 Some("Successfully found an old-style AOF: it is migrated into the AOF's directory")

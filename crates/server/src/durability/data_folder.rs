@@ -82,12 +82,28 @@ pub fn start(server: &dyn DurabilityHost) -> Result<Load, String> {
             config.dir
         ));
     }
+    if config.appendonly && folder.aof_name().is_none() {
+        warn_of_unlisted(&config);
+    }
     server.durability().aof.inherit(plan.lineage);
     state.restart.lock().found(id.filter(|_| plan.awaits_write));
     state.needs_sync.store(plan.needs_sync, Relaxed);
     state.ignores_aof.store(plan.ignores_aof, Relaxed);
     look_for_unloaded(server);
     Ok(plan.load)
+}
+
+/// Names the files in an AOF's folder that has no manifest. They stay, because the new AOF takes other names.
+fn warn_of_unlisted(config: &Config) {
+    let entries = std::fs::read_dir(&config.appenddirname).into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    for name in names.filter(|name| name.starts_with(&config.appendfilename)) {
+        warning(&format!(
+            "WARNING: {}/{}/{name} is not loaded, because the AOF has no manifest. If it has your data, stop the server, and put \
+             the manifest back",
+            config.dir, config.appenddirname
+        ));
+    }
 }
 
 fn explain(refusal: Refusal, folder: &Folder<'_, FolderDisk>, dir: &str) -> String {
@@ -167,9 +183,20 @@ pub(super) fn loaded(server: &dyn DurabilityHost, keys: usize) {
         && config.replicaof.is_none()
         && config.storage_provider.folder.is_none();
     // The snapshot of a full cache may exceed its limit a little.
-    if evicts && node.memory_excess() > node.maxmemory.load(Relaxed) / 2 {
+    let is_too_large = evicts && node.memory_excess() > node.maxmemory.load(Relaxed) / 2;
+    if is_too_large || has_departed_keys(server, &config) {
         keep_loaded_snapshot(server);
     }
+}
+
+/// Whether a primary has loaded keys of slots that have left it. It will delete them, and their new owner may have crashed too,
+/// before it had saved them.
+fn has_departed_keys(server: &dyn DurabilityHost, config: &Config) -> bool {
+    nodes_conf(config).is_some_and(|conf| {
+        let is_primary =
+            conf.nodes.iter().any(|it| it.flags & flags::MYSELF != 0 && it.primary.is_none());
+        is_primary && conf.departed.intersects(&server.engine().keyspace.occupied_anywhere())
+    })
 }
 
 fn keep_loaded_snapshot(server: &dyn DurabilityHost) {
