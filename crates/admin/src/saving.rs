@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use larder_cluster::NodeId;
 use larder_remote::{Connection, Error};
 
 use crate::info::Info;
@@ -11,12 +12,18 @@ use crate::replies;
 
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Saves each primary of a cluster, or a single server.
-pub(crate) fn save_primaries(session: &mut Session) -> Result<(), Failure> {
-    let owners: Vec<_> = session.layout().owners().map(|node| node.address.clone()).collect();
-    owners
-        .iter()
-        .try_for_each(|address| save(session.pool.connection(address)?, &mut *session.operator))
+/// Saves each shard of a cluster, or a single server. After a crash of the whole shard, a replica may lead with its own snapshot.
+pub(crate) fn save_shards(session: &mut Session) -> Result<(), Failure> {
+    let (layout, survey) = (session.layout(), session.survey());
+    let replicas = layout.owners().flat_map(|owner| layout.replicas_of(owner.id));
+    let replicas = replicas.filter(|node| survey.info(node.id).is_some());
+    let nodes: Vec<_> = layout.owners().chain(replicas).map(|node| node.id).collect();
+    nodes.into_iter().try_for_each(|id| save_node(session, id))
+}
+
+pub(crate) fn save_node(session: &mut Session, id: NodeId) -> Result<(), Failure> {
+    let address = session.node(id)?.address.clone();
+    save(session.pool.connection(&address)?, &mut *session.operator)
 }
 
 /// Returns when the server's snapshot has its present keys.

@@ -446,6 +446,10 @@ fn reset(session: &mut Session, nodes: &[Node]) -> Result<(), Failure> {
                 break;
             }
         }
+        // Its next start would load its former keys. A node that refuses the login by now can only wait for its save point.
+        if let Ok(connection) = session.pool.connection(&old.address) {
+            let _ = crate::saving::save(connection, &mut *session.operator);
+        }
     }
     Ok(())
 }

@@ -130,10 +130,10 @@ pub(super) fn execute_and_settle(
     Ok(outcome)
 }
 
-/// Saves the primaries that rely on snapshots, because the former owners of their slots will overwrite their own files.
+/// Saves the nodes that rely on snapshots, so that no file lacks the keys of its shard or has those of another.
 pub(super) fn save(session: &mut Session) -> Result<(), Failure> {
     session.has_unsaved_moves = false;
-    crate::saving::save_primaries(session)
+    crate::saving::save_shards(session)
 }
 
 /// Runs a plan that may change the set of shards. With `marks`, the nodes get the mark before the first slot changes its owner.
@@ -221,15 +221,26 @@ fn take(session: &mut Session, step: &Step) -> Result<(), Failure> {
         Step::Join(_) => join(session),
         Step::Replicate { node, primary } => replicate(session, *node, *primary),
         Step::Detach(node) => detach(session, *node),
-        Step::Move { to, slots, .. } => slot_moves::move_slots(session, *to, slots),
+        Step::Move { to, slots, .. } => {
+            slot_moves::move_slots(session, *to, slots)?;
+            save_target(session, *to)
+        }
         Step::Complete { from, to, slots } => {
             slot_moves::copy_functions(session, *from, *to)?;
-            key_moves::move_slots(session, *from, *to, slots)
+            key_moves::move_slots(session, *from, *to, slots)?;
+            save_target(session, *to)
         }
         Step::Close { node, slots } => key_moves::close(session, *node, slots),
         Step::FailOver(replica, mode) => fail_over(session, *replica, *mode),
         Step::Forget(ids) => forget(session, ids),
     }
+}
+
+/// The moved keys are in no current snapshot now, and the remaining steps may take hours.
+fn save_target(session: &mut Session, target: NodeId) -> Result<(), Failure> {
+    let primary = session.primary_of(target)?;
+    let has_aof = session.survey().info(primary).is_some_and(|it| it.text("aof_enabled") == "1");
+    if has_aof { Ok(()) } else { crate::saving::save_node(session, primary) }
 }
 
 fn assign(session: &mut Session, id: NodeId, slots: &SlotSet) -> Result<(), Failure> {

@@ -287,7 +287,7 @@ fn plan_data<'a>(
     plan.tasks.push(Task::new(text, move |session| {
         confirm(session, &terms, evicted)?;
         databases::require_unchanged(session, source)?;
-        crate::saving::save_primaries(session)
+        crate::saving::save_shards(session)
     }));
     Ok(plan)
 }

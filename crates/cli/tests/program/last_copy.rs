@@ -268,6 +268,41 @@ fn a_damaged_aof_is_copied_without_the_changed_value_and_all_later_files() {
 }
 
 #[test]
+fn a_wrong_checksum_of_a_snapshot_or_a_base_is_ignored_only_on_request() {
+    for (appendonly, file) in
+        [("no", "dump.rdb"), ("yes", "appendonlydir/appendonly.aof.2.base.rdb")]
+    {
+        let folder = Folder::new("checksum");
+        let setup = larder().dir(&folder).option("appendonly", appendonly);
+        let mut server = setup.start();
+        server.ask("SET greeting hello");
+        server.ask(if appendonly == "yes" { "BGREWRITEAOF" } else { "SAVE" });
+        until("it is written", || {
+            folder.path(file).exists() && server.figure("aof_rewrite_in_progress") == 0
+        });
+        server.ask_closing("SHUTDOWN NOSAVE");
+        server.wait().unwrap();
+        let mut bytes = fs::read(folder.path(file)).unwrap();
+        let at = bytes.windows(5).position(|it| it == b"hello").unwrap();
+        bytes[at] = b'j';
+        fs::write(folder.path(file), bytes).unwrap();
+        server.launch_again().unwrap();
+        assert_eq!(server.ended(), Some(1));
+        assert_eq!(setup.option("rdbchecksum", "no").start().ask("GET greeting"), "jello");
+    }
+}
+
+#[test]
+fn a_start_names_the_files_of_an_aof_without_a_manifest() {
+    let folder = Folder::new("no-manifest");
+    let (mut server, manifest) = after_mistake(&folder, |_| {});
+    server.kill().unwrap();
+    fs::remove_file(manifest).unwrap();
+    server.start_again().unwrap();
+    until("it warns", || server.log().contains("appendonly.aof.1.incr.aof is not loaded"));
+}
+
+#[test]
 fn a_snapshot_whose_keys_are_dropped_after_the_start_is_kept() {
     let empty = larder().option("repl-diskless-sync-delay", 0).start();
     let follows = format!("replicaof 127.0.0.1 {}", empty.port);
@@ -347,15 +382,23 @@ fn an_emptied_shard_loses_neither_its_backup_nor_the_others_their_keys_and_index
 #[test]
 #[ignore = "needs several servers"]
 fn moved_keys_are_saved_before_their_former_node_is_reset() {
-    let cluster = larder().option("save", "3600 1").cluster(3, 0).start();
+    let cluster = larder().option("save", "3600 1").cluster(3, 1).start();
     let mut client = cluster.client();
     (0..300).for_each(|n| _ = client.ask(format!("SET k{n} v")));
-    (0..3).for_each(|at| _ = cluster[at].ask("SAVE"));
-    let (seed, old) = (cluster[0].address(), cluster[2].address());
-    let output = run(&["cluster", "remove", &seed, &old, "--shards", "2", "--yes"]);
+    (0..6).for_each(|at| _ = cluster[at].ask("SAVE"));
+    let history = cluster[2].field("master_replid");
+    let (old, others): (Vec<_>, Vec<_>) =
+        (0..6).partition(|at| cluster[*at].field("master_replid") == history);
+    let [seed, primary, replica] = [0, old[0], old[1]].map(|at| cluster[at].address());
+    let output = run(&["cluster", "remove", &seed, &primary, &replica, "--shards", "2", "--yes"]);
     assert!(output.status.success(), "{}", text(&output));
+    for at in 0..6 {
+        let snapshot = cluster[at].path("dump.rdb").display().to_string();
+        let keys = if others.contains(&at) { cluster[at].ask("DBSIZE").number() } else { 0_u64 };
+        let summary = text(&run(&["check", &snapshot]));
+        assert!(summary.contains(&format!(", {keys} keys")), "node {at}, {keys}: {summary}");
+    }
     for at in 0..2 {
-        assert_eq!(cluster[at].figure("rdb_saves"), 2);
-        assert_eq!(cluster[at].figure("rdb_changes_since_last_save"), 0);
+        assert!(cluster[at].figure("rdb_saves") >= 3, "it also saves after the step that moves");
     }
 }
