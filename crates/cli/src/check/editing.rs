@@ -117,7 +117,7 @@ pub fn without(
 
 /// Writes the AOF into a new data folder, up to its first damage. Later files build on the lost writes, so they are left out too.
 pub fn until_damage(path: &Path, to: &Path) -> Result<String, String> {
-    let mut extent = "with all its writes, because it has no damage".to_owned();
+    let mut extent = "with all its writes, because the check has found no damage".to_owned();
     write_folder(path, to, &mut |_, file, sink| {
         let lost = copy_file(file, sink, Checksums::UntilDamage, &mut |_, _| true)?;
         if lost == 0 {
