@@ -37,7 +37,17 @@ from django_redis.cache import RedisCache as DjangoRedis
 from larder_cache import AsyncCache, Cache, CacheError, WriteBehind, add_tags
 from larder_cache.django import LarderCache, cache_page
 from larder_cache.testing import AsyncMemoryClient, MemoryClient
-from stage import HERE, Server, User, cluster, folder, names, reserve_port, server, until
+from stage import (
+    HERE,
+    Server,
+    User,
+    cluster,
+    folder,
+    names,
+    reserve_port,
+    server,
+    until,
+)
 from test_manual import file_of, write_django_app
 
 numbers = itertools.count()

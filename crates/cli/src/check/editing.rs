@@ -102,7 +102,7 @@ pub fn without(
     let chosen =
         offsets.iter().map(|offset| choose(found, offset)).collect::<Result<Vec<_>, _>>()?;
     let (mut finder, mut left_out) = (Finder::default(), 0);
-    write_folder(path, to, &mut |name, file, sink| {
+    write_folder(path, to, |name, file, sink| {
         finder.begin_file(name);
         copy_file(file, sink, Checksums::Required, &mut |offset, args| {
             finder.take(offset, None, args);
@@ -118,7 +118,7 @@ pub fn without(
 /// Writes the AOF into a new data folder, up to its first damage. Later files build on the lost writes, so they are left out too.
 pub fn until_damage(path: &Path, to: &Path) -> Result<String, String> {
     let mut extent = "with all its writes, because the check has found no damage".to_owned();
-    write_folder(path, to, &mut |_, file, sink| {
+    write_folder(path, to, |_, file, sink| {
         let lost = copy_file(file, sink, Checksums::UntilDamage, &mut |_, _| true)?;
         if lost == 0 {
             return Ok(ControlFlow::Continue(()));
@@ -144,7 +144,7 @@ fn copied(to: &Path, extent: &str) -> String {
 fn write_folder(
     path: &Path,
     to: &Path,
-    fill: &mut dyn FnMut(&str, &Path, &File) -> Result<ControlFlow<()>, String>,
+    mut fill: impl FnMut(&str, &Path, &File) -> Result<ControlFlow<()>, String>,
 ) -> Result<(), String> {
     let failed = |error: io::Error| format!("{}: {error}", to.display());
     let (mut manifest, files) =
