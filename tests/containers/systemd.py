@@ -81,9 +81,9 @@ def server_pid(machine: Machine) -> str:
 def single(site: Site) -> None:
     machine = new_machine(site, 9, "old")
     machine.run(f"{INSTALL} ./tools.deb; larder --version")
-    assert not machine.run("getent passwd larder || find /etc /usr/lib/systemd -name 'larder*'")
+    assert machine.run("getent passwd larder || find /etc /usr/lib/systemd -name 'larder*'") == "/usr/lib/systemd/system/larder-proxy.service"
     machine.run(f"{INSTALL} ./new.deb; larder cli ping; apt-get purge -y larder")
-    print("  the tools come without a service, and the whole package replaces them")
+    print("  the tools come with only the proxy's unit, which is not enabled, and the whole package replaces them")
 
     machine.run(f"{INSTALL} ./old.deb; larder cli set kept 1; echo 'maxmemory 64mb' >> /etc/larder/larder.conf")
     before = server_pid(machine)
