@@ -595,6 +595,25 @@ class Deletions(unittest.TestCase):
             until(lambda one=one: not one.renders.store.backlog.groups)
             assert one.get_many(["k", "k-written", "k-lock"]) == {"k-written": "new", "k-lock": "mine"}
 
+    def test_a_repeated_pattern_spares_a_key_that_is_written_during_its_pass(self) -> None:
+        one, user = backends()[0]
+        one.set_many({"k": "old", "k-written": "old"})
+        one.add("k-lock", "mine")
+        store = one._engines.values.store
+        delete_found = store.delete_found
+
+        async def after_a_write(*arguments: Any) -> int:
+            one.set("k-written", "new")
+            user.allow()
+            return await delete_found(*arguments)
+
+        user.forbid()
+        with self.assertRaises(redis.ResponseError):
+            one.delete_pattern("k*")
+        with mock.patch.object(store, "delete_found", after_a_write):
+            until(lambda: not store.backlog.groups)
+        assert one.get_many(["k", "k-written", "k-lock"]) == {"k-written": "new", "k-lock": "mine"}
+
     def test_clear_deletes_only_the_back_ends_keys(self) -> None:
         others = {"celery": 1, "blog:1:k": 1, "shop:eu:1:k": 1, ":other": 1}
         hashed = {"KEY_FUNCTION": lambda key, prefix, version: f"hashed:{version}:{hash(key)}"}

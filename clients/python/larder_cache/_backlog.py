@@ -13,6 +13,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Literal, NamedTuple, Protocol
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -70,7 +71,7 @@ class Sender(Protocol):
     def warn_once(self, message: str, *arguments: object) -> None: ...
     async def send(self, commands: Sequence[Command]) -> list[Any]: ...
     async def delete_tagged(self, scope: str, names: Sequence[str]) -> None: ...
-    async def delete_matching(self, pattern: str, socket_timeout: float, spared: Collection[str], keeps_shared: bool) -> int: ...
+    async def delete_matching(self, pattern: str, socket_timeout: float, spared: Callable[[], Collection[str]], keeps_shared: bool) -> int: ...
 
 
 class Member(Protocol):
@@ -300,7 +301,7 @@ class Backlog:
             if group.kind == "tags":
                 await store.delete_tagged(group.owner, list(items))
             for pattern, since in items.items() if group.kind != "tags" else ():
-                await store.delete_matching(pattern, self.sweep_timeout, self.writes.spared_by(pattern, since), keeps_shared=group == CLEARS)
+                await store.delete_matching(pattern, self.sweep_timeout, partial(self.writes.spared_by, pattern, since), keeps_shared=group == CLEARS)
                 self.sweep_timeout = 0
         except TagsUnsupported:
             pass  # No entry has tags.

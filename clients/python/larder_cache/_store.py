@@ -1,7 +1,7 @@
 """The commands for Larder, the fallback for other servers, and the meaning of their errors."""
 
 import math
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import import_module
 from importlib.util import find_spec
@@ -538,33 +538,36 @@ class Store:
                 raise TagsUnsupported(NO_TAGS)
 
     async def delete_matching(
-        self, pattern: str, socket_timeout: float = 0, spared: Collection[str] = (), keeps_shared: bool = False, page: int | None = None,
+        self, pattern: str, socket_timeout: float = 0, spared: Callable[[], Collection[str]] = tuple, keeps_shared: bool = False, page: int | None = None,
     ) -> int:
         """Returns the number of deleted keys. `page` is the COUNT of SCAN, if that is needed."""
         # A pass over all keys may take the whole `timeout`, which only a server that answers is given.
         [reply] = await self.send([("EXISTS", pattern)], self.settings.deletion_timeout)
         if isinstance(reply, Exception) and self.is_outage(reply):
             raise reply
-        if not spared and (count := await self.delete_on_server(pattern, socket_timeout, keeps_shared)) is not None:
+        if not spared() and (count := await self.delete_on_server(pattern, socket_timeout, keeps_shared)) is not None:
             return count
-        count, names, kept = 0, [], {it.encode() for it in spared}
+        count, names = 0, []
         async for name in self.runtime.scan(pattern, page or 1000):
             is_queue = (QUEUE_MARK if isinstance(name, str) else QUEUE_MARK.encode()) in name
-            if name not in kept and name not in spared and not is_queue:
+            if not is_queue:
                 names.append(name)
             if len(names) == 1000:
-                count, names = count + await self.delete_found(names, keeps_shared), []
-        return count + await self.delete_found(names, keeps_shared)
+                count, names = count + await self.delete_found(names, spared, keeps_shared), []
+        return count + await self.delete_found(names, spared, keeps_shared)
 
     async def delete_on_server(self, pattern: str, socket_timeout: float, keeps_shared: bool) -> int | None:
         """Returns None if the keys must be found by SCAN."""
         return await self.invalidate("MATCH", pattern, socket_timeout=socket_timeout)
 
-    async def delete_found(self, names: list[str], keeps_shared: bool) -> int:
+    async def delete_found(self, names: list[str], spared: Callable[[], Collection[str]], keeps_shared: bool) -> int:
         if keeps_shared:
             # A region refuses this command on a shared key.
             replies = await self.send([("CACHE.GET", name, "LEASE", 0) for name in names])
             names = [name for name, reply in zip(names, replies) if not says(reply, SHARED)]
+        # The process goes on writing while the pass runs, so this is asked as late as possible.
+        kept = {form for it in spared() for form in (it, it.encode())}
+        names = [name for name in names if name not in kept]
         await self.delete(names)
         return len(names)
 
