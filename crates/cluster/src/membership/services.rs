@@ -90,13 +90,22 @@ impl Core {
         std::mem::replace(&mut self.intake, intake) != intake
     }
 
+    /// A bad disk may hang while this node saves its demotion. It then closes its port, and cannot say so in time. So it warns
+    /// the others as soon as it asks for the handover.
+    pub(super) fn announced_intake(&self) -> Intake {
+        match self.intake {
+            Intake::Open if self.has_asked_for_handover() => Intake::Ending,
+            intake => intake,
+        }
+    }
+
     /// Tells all nodes at once if this node's notice has changed. Part of every event.
     pub(super) fn review_services(&mut self) {
         let primary = self.followed_node();
         let notice = ServiceNotice {
             ports: self.settings.services,
             serves_copy: self.has_reader_port() && primary.is_some_and(|it| self.is_current(it)),
-            intake: self.intake,
+            intake: self.announced_intake(),
             has_short_lease: self.allows_quick_failover(),
             disk_works: Some(self.has_reliable_disk() && !self.has_incomplete_aof()),
             is_behind: self

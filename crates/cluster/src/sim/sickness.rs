@@ -8,6 +8,7 @@ use super::scenarios::for_each_seed;
 use super::world::World;
 use crate::membership::{Command, Event, FailoverKind};
 use crate::replication::{Source, SyncState};
+use crate::routing::Intake;
 
 const TIMEOUT: i64 = 3000;
 
@@ -53,6 +54,27 @@ fn held_replies_leave_while_the_primary_still_takes_writes() {
             watch(&mut world, 10)?;
             assert!(world.nodes[PRIMARY].drains_until > world.now && world.serves(PRIMARY, 0));
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn sentinel_ports_are_warned_before_the_demotion_which_the_disk_may_never_save() {
+    for_each_seed(8, |seed, print| {
+        let mut world = with_aof(seed, print);
+        let core = world.nodes[PRIMARY].core.as_mut().expect("it runs");
+        core.set_intake(Intake::Open);
+        let id = core.my_id();
+        let known =
+            |world: &World, node: usize| world.nodes[node].table.node(id).map(|it| it.intake);
+        break_disk(&mut world, PRIMARY, 8000);
+        watch(&mut world, 1500)?;
+        for replica in replicas(&world) {
+            assert_eq!(known(&world, replica), Some(Intake::Open), "a short fault is waited out");
+        }
+        watch(&mut world, 1500)?;
+        let heir = successor(&world).ok_or("no replica has taken over")?;
+        assert_eq!(known(&world, heir), Some(Intake::Ending));
         Ok(())
     });
 }

@@ -127,7 +127,7 @@ impl Core {
             extensions.forgotten.clear();
             if let Some(notice) = &mut extensions.services {
                 (notice.serves_copy, notice.saw_crash) = (false, false);
-                notice.intake = self.intake;
+                notice.intake = self.announced_intake();
                 (notice.is_behind, notice.disk_works) = (true, Some(false));
             }
             if let Some(notice) = &mut extensions.failover {

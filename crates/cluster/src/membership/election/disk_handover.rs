@@ -54,7 +54,12 @@ impl Core {
 
     /// Whether a replica may win an election at any moment, without this node hearing of it.
     pub(in crate::membership) fn is_stepping_aside(&self) -> bool {
-        self.election.manual.replica().is_some() && self.election.disk.asked_at.is_some()
+        self.election.manual.replica().is_some() && self.has_asked_for_handover()
+    }
+
+    /// Whether this node has recently asked a replica to take over because of its disk.
+    pub(in crate::membership) fn has_asked_for_handover(&self) -> bool {
+        self.election.disk.asked_at.is_some()
     }
 
     pub(in crate::membership) fn tick_disk(&mut self) {
