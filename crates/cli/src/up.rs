@@ -114,6 +114,14 @@ fn prepare(wanted: &Arguments, options: &mut Options) -> Result<Layout, String> 
     let note = if stored.is_some() { ", with the data that is there" } else { "" };
     match stored {
         Some(stored) => {
+            for port in &stored.emptied {
+                let address = SocketAddr::new(options.network.host, *port);
+                say(&format!(
+                    "{address} has lost its files, and starts outside the cluster. To bring it back, run \
+                     `larder cluster add ADDRESS {address} --replica-of NODE`, and then \
+                     `larder cluster remove ADDRESS ID` with the ID that `larder cluster status` shows as failed."
+                ));
+            }
             stored.update_addresses(options)?;
             options.of_folder.record(&options.folder)?.iter().for_each(|notice| say(notice));
         }

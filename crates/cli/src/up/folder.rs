@@ -23,8 +23,10 @@ use super::options::{FIRST_PORT, Options};
 /// The cluster that a folder holds.
 pub struct Stored {
     pub shape: Shape,
-    /// The cluster configuration file of each node, locked until the nodes start.
-    files: Vec<(ConfFile, NodesConf)>,
+    /// The cluster configuration files by the index of their node, locked until the nodes start.
+    files: BTreeMap<u16, (ConfFile, NodesConf)>,
+    /// The ports of the nodes whose folders are empty. They start outside the cluster.
+    pub emptied: Vec<u16>,
 }
 
 impl Stored {
@@ -33,7 +35,7 @@ impl Stored {
         let found = node_ports(&options.folder)?;
         let Some(first) = found.first() else { return Ok(None) };
         let (folder, count) = (wanted.folder.display(), found.len());
-        let mut files = Vec::new();
+        let (mut files, mut emptied) = (BTreeMap::new(), Vec::new());
         for (index, port) in (0..).zip(&found) {
             let ports = options.network.ports(index)?;
             if ports.name() != *port {
@@ -43,21 +45,31 @@ impl Stored {
                     ports.name()
                 ));
             }
-            files.push(open(options, ports)?);
+            if has_no_files(options, ports) {
+                emptied.push(*port);
+            } else {
+                files.insert(index, open(options, ports)?);
+            }
+        }
+        if files.is_empty() {
+            return Err(format!(
+                "The folders of all nodes in {folder} are empty. Delete {folder} to get a new cluster, or choose another folder with --dir."
+            ));
         }
         // A primary that was replaced while it was down still has the ID of its shard.
         let mut shards: BTreeMap<NodeId, u16> = BTreeMap::new();
         let (removed, members): (Vec<_>, Vec<_>) =
-            files.iter().map(|(_, conf)| conf).partition(|conf| stands_alone(conf));
+            files.values().map(|(_, conf)| conf).partition(|conf| stands_alone(conf));
         for node in members.into_iter().filter_map(myself) {
             *shards.entry(node.extra.shard_id.or(node.primary).unwrap_or(node.id)).or_default() +=
                 1;
         }
+        let lost: u16 = emptied.iter().map(|_| 1).sum();
         let shape = Shape {
             nodes_by_shard: shards.into_values().collect(),
-            removed: removed.iter().map(|_| 1).sum(),
+            removed: lost + removed.iter().map(|_| 1).sum::<u16>(),
         };
-        let (nodes, shards) = (shape.members(), shape.shards());
+        let (nodes, shards) = (shape.members() + lost, shape.shards());
         if wanted.shards.is_some_and(|wanted| wanted != shards)
             || wanted.replicas.is_some_and(|wanted| shards.checked_mul(wanted + 1) != Some(nodes))
         {
@@ -66,12 +78,12 @@ impl Stored {
                  another folder with --dir."
             ));
         }
-        Ok(Some(Stored { shape, files }))
+        Ok(Some(Stored { shape, files, emptied }))
     }
 
     /// Only a running cluster can change its mode.
     pub fn require_no_loss(&self) -> Result<(), String> {
-        let mut rosters = self.files.iter().filter_map(|(_, conf)| conf.roster.as_ref());
+        let mut rosters = self.files.values().filter_map(|(_, conf)| conf.roster.as_ref());
         rosters.any(Saved::is_no_loss).then_some(()).ok_or_else(|| {
             "The cluster in this folder is not in no-loss mode. Start it without --no-loss, and run \
              `larder cluster no-loss ADDRESS on`."
@@ -82,7 +94,7 @@ impl Stored {
     /// The unsharded databases. Only a running cluster can change them.
     pub fn unsharded(&self, wanted: DatabaseSet) -> Result<DatabaseSet, String> {
         let all: DatabaseSet =
-            self.files.iter().flat_map(|(_, conf)| conf.unsharded.iter()).collect();
+            self.files.values().flat_map(|(_, conf)| conf.unsharded.iter()).collect();
         match wanted.iter().find(|db| !all.contains(*db)) {
             None => Ok(all),
             Some(db) => Err(format!(
@@ -94,8 +106,9 @@ impl Stored {
 
     /// Gives each node the zone that it had. The numbering of a new cluster would give other zones once its shape has changed.
     pub fn keep_zones(&self, layout: &mut Layout) {
-        for (node, (_, conf)) in layout.nodes.iter_mut().zip(&self.files) {
-            if let Some(own) = myself(conf).filter(|own| !own.extra.zone.is_empty()) {
+        for (index, node) in (0..).zip(&mut layout.nodes) {
+            let own = self.files.get(&index).and_then(|(_, conf)| myself(conf));
+            if let Some(own) = own.filter(|own| !own.extra.zone.is_empty()) {
                 node.zone.clone_from(&own.extra.zone);
             }
         }
@@ -105,11 +118,11 @@ impl Stored {
     /// reach another to tell it.
     pub fn update_addresses(self, options: &Options) -> Result<(), String> {
         let mut ports = BTreeMap::new();
-        for (index, (_, conf)) in (0..).zip(&self.files) {
-            let own = options.network.ports(index)?;
+        for (index, (_, conf)) in &self.files {
+            let own = options.network.ports(*index)?;
             ports.extend(myself(conf).map(|node| (node.id, own)));
         }
-        for (mut file, mut conf) in self.files {
+        for (mut file, mut conf) in self.files.into_values() {
             let mut has_moved = false;
             for node in &mut conf.nodes {
                 if let Some(ports) = ports.get(&node.id) {
@@ -153,12 +166,18 @@ pub fn ports_in(folder: &Path) -> Vec<u16> {
     node_ports(folder).ok().filter(|ports| !ports.is_empty()).unwrap_or(vec![FIRST_PORT])
 }
 
+/// A node with data but without its cluster configuration would claim the slots of its keys, so the whole folder must be empty.
+fn has_no_files(options: &Options, ports: Ports) -> bool {
+    !options.nodes_conf(ports).exists()
+        && fs::read_dir(options.node_folder(ports)).is_ok_and(|mut all| all.next().is_none())
+}
+
 fn open(options: &Options, ports: Ports) -> Result<(ConfFile, NodesConf), String> {
     let path = options.nodes_conf(ports);
     let missing = || {
         format!(
-            "{} is missing or empty. Start the cluster with the cluster-config-file that it was made with, or choose \
-             another folder with --dir.",
+            "{} is missing or empty. Start the cluster with the cluster-config-file that it was made with. If this node \
+             has lost its files, empty its folder.",
             path.display()
         )
     };

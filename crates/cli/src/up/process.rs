@@ -71,7 +71,7 @@ impl Process {
             nodes_conf: options.nodes_conf(node.ports),
             output: home.join("log"),
         };
-        let is_removed = folder::is_removed(&launch.nodes_conf);
+        let is_removed = !launch.nodes_conf.exists() || folder::is_removed(&launch.nodes_conf);
         let (child, socket) =
             launch.write_config().and_then(|()| launch.spawn()).map_err(failed)?;
         Ok(Process {

@@ -331,6 +331,38 @@ fn a_removed_node_stays_down_and_does_not_hinder_the_next_start() {
 
 #[test]
 #[ignore = "needs several servers"]
+fn a_primary_with_an_empty_folder_costs_no_data_and_comes_back_as_advised() {
+    let (folder, port) = (Folder::new("up-emptied"), free_ports(3));
+    let options = format!("--port {port} --shards 1 --replicas 2");
+    let up = Up::start(&folder, &options);
+    up.wait_for_replica();
+    let mut primary = Client::to(port);
+    let id = primary.ask("CLUSTER MYID").text();
+    assert_eq!(primary.ask("SET key value"), "OK");
+    assert_eq!(primary.ask("WAIT 2 0"), 2);
+    up.stop();
+    let home = folder.path(&format!("larder-cluster/{port}"));
+    fs::remove_dir_all(&home).unwrap();
+    fs::create_dir(&home).unwrap();
+
+    let up = Up::start(&folder, &options);
+    assert!(up.output().contains(&format!("{port} has lost its files")), "{}", up.output());
+    let (new, member) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", port + 1));
+    for words in
+        [format!("add {member} {new} --replica-of {member}"), format!("remove {member} {id}")]
+    {
+        let mut tool = Command::new(PROGRAM);
+        let said = tool.arg("cluster").args(words.split(' ')).arg("--yes").output().unwrap();
+        assert!(said.status.success(), "{words}: {said:?}");
+    }
+    for port in port..port + 3 {
+        until("each node has the key", || Client::to(port).ask("DBSIZE") == 1);
+    }
+    up.stop();
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn all_nodes_start_with_the_same_secret() {
     let (folder, port) = (Folder::new("up-secret"), free_ports(2));
     let up = Up::start(&folder, &format!("--port {port} --shards 1 --replicas 1"));
