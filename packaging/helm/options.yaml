@@ -47,7 +47,7 @@ tls-ciphersuites: {}
 cache-tags: {"pattern":"yes|no"}
 maxmemory: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?|[1-9][0-9]?%|100%"}
 maxmemory-policy: {"pattern":"volatile-lru|volatile-lfu|volatile-random|volatile-ttl|allkeys-lru|allkeys-lfu|allkeys-random|noeviction|allkeys-adaptive|volatile-adaptive|allkeys-s3fifo|volatile-s3fifo"}
-key-groups: {"example":"'jobs prefix=bull: db=0 keep', without wildcards","pattern":" *([-_.a-z0-9]+( +keep)*( +(prefix=[^ *]+|db=[0-9]+)( +keep)*)+( +evict)?( +|$))*"}
+key-groups: {"example":"'jobs prefix=bull: db=0 keep', without wildcards or quotes, and not with both keep and evict","pattern":" *([-_.a-z0-9]+(( +keep)*( +(prefix=([^ *\"'%]|%[0-9a-f]{2})+|db=0*(25[0-5]|2[0-4][0-9]|1?[0-9]{1,2}))( +keep)*)+|( +(prefix=([^ *\"'%]|%[0-9a-f]{2})+|db=0*(25[0-5]|2[0-4][0-9]|1?[0-9]{1,2})))+ +evict)( +|$))*"}
 key-history: {"pattern":"yes|no"}
 maxmemory-samples: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 maxmemory-eviction-tenacity: {"pattern":"-?[0-9]+","range":["0","100"]}

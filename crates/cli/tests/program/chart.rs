@@ -31,10 +31,14 @@ fn form(kind: Kind) -> Option<(String, &'static str)> {
         Kind::UserLimits => {
             (list("[^ =]+( +max-(connections|rate)=[0-9]+)+"), "'shop max-rate=5000'")
         }
-        Kind::KeyGroups => (
-            list("[-_.a-z0-9]+( +keep)*( +(prefix=[^ *]+|db=[0-9]+)( +keep)*)+( +evict)?"),
-            "'jobs prefix=bull: db=0 keep', without wildcards",
-        ),
+        Kind::KeyGroups => {
+            let keys =
+                r#"(prefix=([^ *"'%]|%[0-9a-f]{2})+|db=0*(25[0-5]|2[0-4][0-9]|1?[0-9]{1,2}))"#;
+            (
+                list(&format!("[-_.a-z0-9]+(( +keep)*( +{keys}( +keep)*)+|( +{keys})+ +evict)")),
+                "'jobs prefix=bull: db=0 keep', without wildcards or quotes, and not with both keep and evict",
+            )
+        }
         Kind::OutputLimits => (
             list(&format!("(normal|replica|slave|pubsub) {SIZE} {SIZE} [0-9]+")),
             "'pubsub 32mb 8mb 60'",
