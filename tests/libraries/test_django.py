@@ -35,6 +35,7 @@ from django.views.decorators.cache import cache_page as plain_cache_page
 from django_redis import get_redis_connection
 from django_redis.cache import RedisCache as DjangoRedis
 from larder_cache import AsyncCache, Cache, CacheError, WriteBehind, add_tags
+from larder_cache._django_sessions import SessionReads
 from larder_cache.django import LarderCache, cache_page
 from larder_cache.testing import AsyncMemoryClient, MemoryClient
 from stage import (
@@ -500,6 +501,18 @@ class Sessions(unittest.TestCase):
             own.start()
             assert session(first.session_key).get("user") == 7
 
+    def test_reads_that_wait_for_their_timeouts_do_not_use_up_the_repetitions(self) -> None:
+        outcomes = [TimeoutError(), TimeoutError(), "session"]
+
+        def read() -> Any:
+            clock.return_value += 10
+            return mock.Mock(side_effect=[outcomes.pop(0)])()
+
+        with mock.patch("larder_cache._django_sessions.time") as fake:
+            clock = fake.monotonic
+            clock.return_value = 0
+            assert SessionReads((TimeoutError,)).repeat(read) == "session"
+
 
 def backends() -> list[tuple[Any, User]]:
     """New back ends of both kinds, with and without IGNORE_EXCEPTIONS."""
@@ -594,6 +607,26 @@ class Deletions(unittest.TestCase):
         for one, _, _ in cases:
             until(lambda one=one: not one.renders.store.backlog.groups)
             assert one.get_many(["k", "k-written", "k-lock"]) == {"k-written": "new", "k-lock": "mine"}
+
+    def test_a_session_and_an_overwritten_key_are_no_locks_although_add_has_created_them(self) -> None:
+        cases = [(*backend, delete) for delete in DELETIONS for backend in backends()]
+        keys = [StoredSession.cache_key_prefix + "key", "k"]
+        for one, user, delete in cases:
+            user.allow()
+            assert one.add(keys[0], {"user": 7}) and one.add("k", 1)
+            one.set("k", 5)
+            user.forbid()
+            for key in keys:
+                with suppress(redis.ResponseError):
+                    delete(one, key)
+            assert one.get_many(keys) == {} and not one.touch("k")
+            for count in [one.incr, one.decr]:
+                self.assertRaises(ValueError, count, "k")
+        for _, user, _ in cases:
+            user.allow()
+        for one, _, _ in cases:
+            until(lambda one=one: not one.renders.store.backlog.groups)
+            assert one.get_many(keys) == {}
 
     def test_a_repeated_pattern_spares_a_key_that_is_written_during_its_pass(self) -> None:
         one, user = backends()[0]

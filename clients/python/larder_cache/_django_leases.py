@@ -198,7 +198,8 @@ class Leases(BaseCache):
         return None if None in counts else True
 
     def _writing(self, key: Any, version: int | None, write: Callable[[], Any], is_lock: bool) -> Any:
-        return self._engines.values.store.backlog.writes.record(self._name(key, version), write, is_lock)
+        # Django creates a session with `add`, and its deletion at a logout must last.
+        return self._engines.values.store.backlog.writes.record(self._name(key, version), write, is_lock and not is_session(key))
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any) -> Any:
         return self._writing(key, version, partial(super().add, key, value, timeout, version, *args, **options), True)
@@ -234,6 +235,22 @@ class Leases(BaseCache):
 
     def has_key(self, key: Any, version: int | None = None, *args: Any, **options: Any) -> Any:
         return not self._is_outdated(key, version) and super().has_key(key, version, *args, **options)
+
+    def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any) -> Any:
+        return not self._is_outdated(key, version) and super().touch(key, timeout, version, *args, **options)
+
+    def _require_current(self, key: Any, version: int | None) -> None:
+        if self._is_outdated(key, version):
+            raise ValueError(f"the key {key!r} is not in the cache")
+
+    def incr(self, key: Any, delta: Any = 1, version: int | None = None, *args: Any, **options: Any) -> Any:
+        if not options.get("ignore_key_check"):
+            self._require_current(key, version)
+        return super().incr(key, delta, version, *args, **options)
+
+    def decr(self, key: Any, delta: Any = 1, version: int | None = None, *args: Any, **options: Any) -> Any:
+        self._require_current(key, version)
+        return super().decr(key, delta, version, *args, **options)
 
     def stats(self) -> dict[str, float]:
         """Returns this process's counters, which the caching guide describes."""

@@ -1,5 +1,6 @@
 """Lets the read of a session outlast a failover. Django takes any error of that read for a missing session, and logs its user out."""
 
+import math
 import time
 from collections.abc import Callable
 from typing import Any
@@ -23,12 +24,15 @@ class SessionReads:
         self.has_given_up = False
 
     def repeat(self, read: Callable[[], Any]) -> Any:
-        deadline = time.monotonic() + WAIT
+        """A read on a frozen primary can take longer than `WAIT`, so that begins with the first failure, and the last read begins after it."""
+        deadline = math.inf
         while True:
+            began = time.monotonic()
             try:
                 value = read()
             except self.errors:
-                if self.has_given_up or time.monotonic() >= deadline:
+                deadline = min(deadline, time.monotonic() + WAIT)
+                if self.has_given_up or began >= deadline:
                     self.has_given_up = True
                     raise
                 time.sleep(PAUSE)

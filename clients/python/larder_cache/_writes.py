@@ -78,6 +78,9 @@ class Writes:
             result = write()
             if result and is_lock:
                 self.take_lock(name)
+            elif result and name in self.locks:
+                # Nobody overwrites a lock, so the key holds a value.
+                self.release_locks([name])
             return result
         finally:
             self.end(name, began, bool(result))
