@@ -114,14 +114,6 @@ fn prepare(wanted: &Arguments, options: &mut Options) -> Result<Layout, String> 
     let note = if stored.is_some() { ", with the data that is there" } else { "" };
     match stored {
         Some(stored) => {
-            for port in &stored.emptied {
-                let address = SocketAddr::new(options.network.host, *port);
-                say(&format!(
-                    "{address} has lost its files, and starts outside the cluster. To bring it back, run \
-                     `larder cluster add ADDRESS {address} --replica-of NODE`, and then \
-                     `larder cluster remove ADDRESS ID` with the ID that `larder cluster status` shows as failed."
-                ));
-            }
             stored.update_addresses(options)?;
             options.of_folder.record(&options.folder)?.iter().for_each(|notice| say(notice));
         }
@@ -163,14 +155,15 @@ fn serve(
     }
     watch::until_ready(nodes, options, ended)?;
     if !ended.load(Ordering::Acquire) {
-        watch::show(nodes, options);
+        watch::show(nodes, options)?;
         say(&memory::describe(nodes.iter()));
-        let extra = describe_ports(layout, options);
+        let entry = first_member(nodes);
+        let extra = describe_ports(layout, options, entry);
         let place = if wanted.detach { "" } else { " in another terminal" };
         say(&format!(
             "{extra}\nReady after {:.1} s. Try it{place}:\n\n    {} set hello world\n{}\n{}",
             begun.elapsed().as_secs_f64(),
-            client_command(wanted, layout, options)?,
+            client_command(wanted, layout, options, entry)?,
             profile_notice(),
             background::how_to_stop(&wanted.folder, wanted.detach),
         ));
@@ -183,9 +176,14 @@ fn serve(
     Ok(())
 }
 
-/// The further ports, and what differs there from a single server.
-fn describe_ports(layout: &Layout, options: &Options) -> String {
-    let (config, mut text) = (&options.config, options.network.announce_extra_ports());
+/// The index of the node that clients are told to use. A node outside the cluster serves no key.
+fn first_member(nodes: &[Process]) -> u16 {
+    (0..).zip(nodes).find(|(_, node)| !node.is_removed).map_or(0, |(index, _)| index)
+}
+
+/// The further ports of the node `entry`, and what differs there from a single server.
+fn describe_ports(layout: &Layout, options: &Options, entry: u16) -> String {
+    let (config, mut text) = (&options.config, options.network.announce_extra_ports(entry));
     if layout.shards > 1 && (config.forward_port != 0 || config.forward_tls_port != 0) {
         let fate = if config.forward_split_transactions { "are not atomic" } else { "are refused" };
         let cure = match layout.unsharded {
@@ -208,14 +206,20 @@ fn publish(claim: &Claim, nodes: &[Process], options: &Options) -> Result<(), St
             .forwarding_port(index)
             .map(|port| SocketAddr::new(node.address.ip(), port).to_string()),
     };
-    claim.publish((0..).zip(nodes).map(entry).collect(), tls_options(&options.folder, options)?)
+    // The tools take the first node that answers.
+    let (outside, members): (Vec<_>, Vec<_>) = (0..).zip(nodes).partition(|(_, it)| it.is_removed);
+    claim.publish(
+        members.into_iter().chain(outside).map(entry).collect(),
+        tls_options(&options.folder, options)?,
+    )
 }
 
-/// The command that reaches the whole cluster, or else its first node. It holds no password.
+/// The command that reaches the whole cluster, or else the node `entry`. It holds no password.
 fn client_command(
     wanted: &Arguments,
     layout: &Layout,
     options: &Options,
+    entry: u16,
 ) -> Result<String, String> {
     let (config, network) = (&options.config, &options.network);
     // With an address alone, the tool would still send the profile's login, over the profile's TLS.
@@ -230,9 +234,9 @@ fn client_command(
     if network.host != Ipv4Addr::LOCALHOST {
         words.push(format!("-h {}", network.host));
     }
-    let port =
-        (0..layout.nodes.len()).find_map(|index| network.forwarding_port(index.try_into().ok()?));
-    let port = port.unwrap_or(network.ports(0)?.name());
+    let port = (entry.into()..layout.nodes.len())
+        .find_map(|index| network.forwarding_port(index.try_into().ok()?));
+    let port = port.unwrap_or(network.ports(entry)?.name());
     words.extend((port != DEFAULT_PORT || has_profile).then(|| format!("-p {port}")));
     Ok(words.join(" "))
 }

@@ -23,10 +23,9 @@ use super::options::{FIRST_PORT, Options};
 /// The cluster that a folder holds.
 pub struct Stored {
     pub shape: Shape,
-    /// The cluster configuration files by the index of their node, locked until the nodes start.
+    /// The cluster configuration files by the index of their node, locked until the nodes start. A node with an empty folder has
+    /// none, and starts outside the cluster.
     files: BTreeMap<u16, (ConfFile, NodesConf)>,
-    /// The ports of the nodes whose folders are empty. They start outside the cluster.
-    pub emptied: Vec<u16>,
 }
 
 impl Stored {
@@ -35,18 +34,19 @@ impl Stored {
         let found = node_ports(&options.folder)?;
         let Some(first) = found.first() else { return Ok(None) };
         let (folder, count) = (wanted.folder.display(), found.len());
-        let (mut files, mut emptied) = (BTreeMap::new(), Vec::new());
+        let (mut files, mut lost) = (BTreeMap::new(), 0);
         for (index, port) in (0..).zip(&found) {
             let ports = options.network.ports(index)?;
             if ports.name() != *port {
                 return Err(format!(
                     "{folder} holds another cluster: {count} nodes from port {first} on, and none on port {}. Start it with \
-                     the --port that it was made with, or choose another folder with --dir.",
+                     the --port that it was made with, or choose another folder with --dir. If a node has lost its folder, \
+                     create an empty one.",
                     ports.name()
                 ));
             }
             if has_no_files(options, ports) {
-                emptied.push(*port);
+                lost += 1;
             } else {
                 files.insert(index, open(options, ports)?);
             }
@@ -64,21 +64,21 @@ impl Stored {
             *shards.entry(node.extra.shard_id.or(node.primary).unwrap_or(node.id)).or_default() +=
                 1;
         }
-        let lost: u16 = emptied.iter().map(|_| 1).sum();
         let shape = Shape {
             nodes_by_shard: shards.into_values().collect(),
             removed: lost + removed.iter().map(|_| 1).sum::<u16>(),
         };
-        let (nodes, shards) = (shape.members() + lost, shape.shards());
-        if wanted.shards.is_some_and(|wanted| wanted != shards)
-            || wanted.replicas.is_some_and(|wanted| shards.checked_mul(wanted + 1) != Some(nodes))
-        {
+        let (nodes, shards) = (shape.members(), shape.shards());
+        let differs = wanted.shards.is_some_and(|wanted| wanted != shards)
+            || wanted.replicas.is_some_and(|wanted| shards.checked_mul(wanted + 1) != Some(nodes));
+        // An empty folder does not tell what its node was.
+        if differs && lost == 0 {
             return Err(format!(
                 "{folder} holds another cluster: {shape}. Leave out --shards and --replicas to start it as it is, or choose \
                  another folder with --dir."
             ));
         }
-        Ok(Some(Stored { shape, files, emptied }))
+        Ok(Some(Stored { shape, files }))
     }
 
     /// Only a running cluster can change its mode.

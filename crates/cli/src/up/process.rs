@@ -39,6 +39,8 @@ pub struct Process {
     pub log: PathBuf,
     /// Whether it was outside the cluster when it last started or exited.
     pub is_removed: bool,
+    /// Whether it has last started without its cluster configuration, and so outside the cluster.
+    pub has_lost_files: bool,
     launch: Launch,
     child: Child,
     has_exited: bool,
@@ -71,7 +73,8 @@ impl Process {
             nodes_conf: options.nodes_conf(node.ports),
             output: home.join("log"),
         };
-        let is_removed = !launch.nodes_conf.exists() || folder::is_removed(&launch.nodes_conf);
+        let has_lost_files = !launch.nodes_conf.exists();
+        let is_removed = has_lost_files || folder::is_removed(&launch.nodes_conf);
         let (child, socket) =
             launch.write_config().and_then(|()| launch.spawn()).map_err(failed)?;
         Ok(Process {
@@ -82,6 +85,7 @@ impl Process {
             maxmemory: None,
             log: options.log(node.ports),
             is_removed,
+            has_lost_files,
             launch,
             child,
             has_exited: false,
@@ -92,6 +96,10 @@ impl Process {
 
     /// Starts it again after it has exited.
     pub fn restart(&mut self) -> io::Result<()> {
+        self.has_lost_files = !self.launch.nodes_conf.exists();
+        if !self.launch.config.exists() {
+            self.launch.write_config()?;
+        }
         let (child, socket) = self.launch.spawn()?;
         (self.child, self.reports) = (child, BufReader::new(socket));
         (self.has_exited, self.report, self.line) = (false, None, String::new());

@@ -78,7 +78,7 @@ impl Claim {
 
     /// Tells the tools that the cluster serves. One on the default ports is also found from other directories.
     pub fn publish(&self, nodes: Vec<Node>, tls_options: Vec<String>) -> Result<(), String> {
-        if nodes.first().is_some_and(|node| node.address.ends_with(&format!(":{FIRST_PORT}"))) {
+        if nodes.iter().any(|node| node.address.ends_with(&format!(":{FIRST_PORT}"))) {
             let _ = fs::remove_file(default_link());
             let _ = symlink(&self.folder, default_link());
         }

@@ -205,12 +205,12 @@ fn serve(
     if !ended.load(Ordering::Acquire) {
         for Region { name, options, nodes, .. } in regions.iter() {
             say(&format!("{name}:"));
-            watch::show(nodes, options);
+            watch::show(nodes, options)?;
         }
         say(&memory::describe(regions.iter().flat_map(|region| &region.nodes)));
         say(&format!(
             "{}\n{}",
-            super::describe_ports(&first.layout, &first.options),
+            super::describe_ports(&first.layout, &first.options, super::first_member(&first.nodes)),
             advice(first, second, group)?
         ));
         say(&background::how_to_stop(&wanted.folder, wanted.detach));
@@ -233,8 +233,9 @@ fn serve(
 
 /// The prefixes, and commands that show a change travel from one region to another.
 fn advice(first: &Region, second: &Region, group: &Settings) -> Result<String, String> {
-    let client =
-        |region: &Region| super::client_command(&region.wanted, &region.layout, &region.options);
+    let client = |Region { wanted, layout, options, nodes, .. }: &Region| {
+        super::client_command(wanted, layout, options, super::first_member(nodes))
+    };
     let (mut here, mut there) = (client(first)?, client(second)?);
     let modes = Mode::ALL.map(|mode| (mode, group.patterns(mode)));
     let modes: Vec<_> = modes.iter().filter(|(_, patterns)| !patterns.is_empty()).collect();

@@ -30,6 +30,8 @@ pub fn until_ready(
     ended: &AtomicBool,
 ) -> Result<(), String> {
     let election = Duration::from_millis(options.config.cluster_node_timeout).saturating_mul(4);
+    let has_loss = nodes.iter().any(|node| node.has_lost_files);
+    let patience = if has_loss { election } else { AGREEMENT_MAX.saturating_add(election) };
     let (mut loaded, mut serving) = (None, None);
     while !ended.load(Ordering::Acquire) {
         for node in nodes.iter_mut() {
@@ -43,9 +45,12 @@ pub fn until_ready(
         };
         if let Some(node) = nodes.iter().find(is_down) {
             if nodes.iter().all(|node| node.report.is_some())
-                && loaded.get_or_insert_with(Instant::now).elapsed()
-                    > AGREEMENT_MAX.saturating_add(election)
+                && loaded.get_or_insert_with(Instant::now).elapsed() > patience
             {
+                if has_loss {
+                    // The others need `larder cluster fix`, for which they must run.
+                    break;
+                }
                 let (address, log) = (node.address, node.log.display());
                 let reason = node.last_warning("").unwrap_or_default();
                 return Err(format!("{address} does not get ready; see {log}: {reason}"));
@@ -61,9 +66,10 @@ pub fn until_ready(
 }
 
 /// Lists the nodes with their roles, and says why replicas are not in sync.
-pub fn show(nodes: &[Process], options: &Options) {
+pub fn show(nodes: &[Process], options: &Options) -> Result<(), String> {
     for node in nodes {
         let role = match role(node) {
+            _ if node.has_lost_files => "without its files".to_owned(),
             _ if node.is_removed => "removed from the cluster".to_owned(),
             Some(Role::Primary { slots }) if slots.is_empty() => "primary without slots".to_owned(),
             Some(Role::Primary { slots }) => format!("primary, slots {slots}"),
@@ -73,6 +79,9 @@ pub fn show(nodes: &[Process], options: &Options) {
             None => "loading".to_owned(),
         };
         say(&format!("  {}  {}  {role}", node.address, node.zone));
+    }
+    for node in nodes.iter().filter(|node| node.has_lost_files) {
+        tell_loss(node, nodes, options)?;
     }
     for about in ["is not loaded, because", "until you delete it"] {
         if let Some(text) = nodes.iter().find_map(|node| node.last_warning(about)) {
@@ -89,6 +98,26 @@ pub fn show(nodes: &[Process], options: &Options) {
             );
         }
     }
+    Ok(())
+}
+
+/// Says how a node that has lost its files gets back into the cluster.
+fn tell_loss(lost: &Process, nodes: &[Process], options: &Options) -> Result<(), String> {
+    let is_member = |node: &&Process| !node.is_removed && !node.has_lost_files;
+    let Some(member) = nodes.iter().find(is_member) else { return Ok(()) };
+    let (address, member) = (lost.address, member.address);
+    let to = [vec![member.to_string()], super::tls_options(&options.folder, options)?]
+        .concat()
+        .join(" ");
+    say(&format!(
+        "\nWARNING: {address} has lost its files, and runs outside the cluster. If no other node could take over, the cluster is down. \
+         Then begin with this command, and follow its advice:\n\n    \
+         larder cluster fix {to} --accept-loss\n\n\
+         To bring the node back, add it, and remove its former ID if `larder cluster status` still lists that:\n\n    \
+         larder cluster add {to} {address} --replica-of {member}\n    \
+         larder cluster remove {to} ID"
+    ));
+    Ok(())
 }
 
 /// What is known of one node between two looks.
@@ -122,6 +151,7 @@ pub fn supervise(
     let mut lost = None;
     while !ended.load(Ordering::Acquire) {
         let followed: Vec<u16> = nodes.iter().filter_map(followed_port).collect();
+        let mut restarted = Vec::new();
         for (node, watched) in nodes.iter_mut().zip(&mut watched) {
             let before = role(node).cloned();
             if let Some(status) = node.poll() {
@@ -138,6 +168,7 @@ pub fn supervise(
                 has_slots(node) && followed.iter().any(|port| node.ports.contains(port));
             if watched.restarts.take_due(Instant::now(), awaits_failover) {
                 watched.awaits_sync = true;
+                restarted.push(node.address);
                 if let Err(error) = node.restart() {
                     let next = match watched.restarts.plan(Instant::now(), false, failover) {
                         Some(delay) => format!("next attempt in {} s", delay.as_secs()),
@@ -146,6 +177,9 @@ pub fn supervise(
                     say(&format!("Can't restart {}: {error}; {next}", node.address));
                 }
             }
+        }
+        for node in nodes.iter().filter(|it| it.has_lost_files && restarted.contains(&it.address)) {
+            tell_loss(node, nodes, options)?;
         }
         let is_dead = |it: &Watched| it.restarts.is_planned() && !it.was_orderly;
         if !nodes.iter().any(Process::is_running) && !watched.iter().any(is_dead) {

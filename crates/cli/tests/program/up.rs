@@ -43,7 +43,8 @@ impl Up<'_> {
     /// Runs a command with the `larder cli` line that `larder up` has shown, and with the password if that asks for one.
     pub fn cli(&self, command: &str) -> String {
         let output = self.output();
-        let line = output.lines().find_map(|line| line.trim().strip_prefix("larder ")).unwrap();
+        let line = output.lines().find(|line| line.ends_with("set hello world")).unwrap();
+        let line = line.trim().strip_prefix("larder ").unwrap();
         let line = line.replace("set hello world", command).replace("NAME", "app");
         let line = line.replace("--askpass", &format!("-a {SECRET}"));
         let mut cli = Command::new(PROGRAM);
@@ -348,6 +349,7 @@ fn a_primary_with_an_empty_folder_costs_no_data_and_comes_back_as_advised() {
     let up = Up::start(&folder, &options);
     assert!(up.output().contains(&format!("{port} has lost its files")), "{}", up.output());
     let (new, member) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", port + 1));
+    assert_eq!(up.cli("dbsize"), "1", "the suggested command reaches a member");
     for words in
         [format!("add {member} {new} --replica-of {member}"), format!("remove {member} {id}")]
     {
@@ -358,6 +360,17 @@ fn a_primary_with_an_empty_folder_costs_no_data_and_comes_back_as_advised() {
     for port in port..port + 3 {
         until("each node has the key", || Client::to(port).ask("DBSIZE") == 1);
     }
+
+    // The same happens to a node that loses its files during the run.
+    let process = process_of(port);
+    signal(process, "-STOP").unwrap();
+    fs::remove_dir_all(&home).unwrap();
+    fs::create_dir(&home).unwrap();
+    signal(process, "-KILL").unwrap();
+    until("it runs again", || {
+        up.output().matches("has lost its files").count() == 2
+            && in_log(&folder, "is running again")
+    });
     up.stop();
 }
 
