@@ -55,6 +55,7 @@ WRONG: list[tuple[Object, str]] = [
     ({"keyGroups": {"rails": "prefix='cache:' evict"}}, "or quotes"),
     ({"keyGroups": {"rails": "prefix=100% evict"}}, "keyGroups: key-groups needs"),
     ({"keyGroups": {"rails": "db=256 evict"}}, "keyGroups: key-groups needs"),
+    ({"keyGroups": {"keep": "db=2 keep"}}, "cannot be a group's name"),
     ({"keyGroups": {"rails": "evict"}}, "keyGroups: key-groups needs"),
     ({"keyGroups": {"rails": "db=2 evict"}, "options": {"key-groups": "jobs db=1 keep"}}, "cannot be combined"),
     ({"options": {"notify-keyspace-events": "kea"}}, "KEA or Ex"),

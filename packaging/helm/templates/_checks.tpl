@@ -33,6 +33,10 @@
 {{- include "larder.checkOption" (list $known "options" $name (include "larder.text" $value)) }}
 {{- end }}
 {{- range $name, $rule := .Values.keyGroups }}
+{{- /* The groups are joined into one line, where such a name would be read as a rule of the group before it. */}}
+{{- if regexMatch `(?i)^keep$|[^-_.a-z0-9]` $name }}
+{{- fail (printf "keyGroups: %q cannot be a group's name. Use letters, digits, '-', '_' and '.', but not the word keep." $name) }}
+{{- end }}
 {{- include "larder.checkOption" (list $known "keyGroups" "key-groups" (print $name " " $rule)) }}
 {{- end }}
 {{- range splitList "\n" .Values.nodes.config }}
