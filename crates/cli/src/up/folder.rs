@@ -177,7 +177,7 @@ fn open(options: &Options, ports: Ports) -> Result<(ConfFile, NodesConf), String
     let missing = || {
         format!(
             "{} is missing or empty. Start the cluster with the cluster-config-file that it was made with. If this node \
-             has lost its files, empty its folder.",
+             has lost that file, move its other files away.",
             path.display()
         )
     };
