@@ -121,7 +121,7 @@ impl Chain {
             1 => "on-empty-db",
             _ => "swapdb",
         };
-        let logs = std::env::temp_dir().join("larder-replication");
+        let logs = restarts::logs();
         std::fs::create_dir_all(&logs)?;
         let options = [
             "--repl-diskless-sync-delay",

@@ -11,6 +11,7 @@ use larder_checks::servers;
 use larder_testing::Server;
 
 use super::{REST, Writer, data};
+use crate::foreign;
 
 /// What is tried once.
 #[derive(Clone, Copy, Debug)]
@@ -68,8 +69,8 @@ pub fn run(subject: &str, peer: &str, count: u64, seed: u64) -> Result<()> {
 const LOGS: [&str; 2] = ["primary.log", "replica.log"];
 
 /// The folder with the logs of the last trial, which is the one to look into after a failure.
-fn logs() -> PathBuf {
-    std::env::temp_dir().join("larder-replication")
+pub(super) fn logs() -> PathBuf {
+    foreign::root().join("target/replication")
 }
 
 /// Whether the kill of the last trial interrupted a write to the AOF. Without its checksum the replication position is unknown.
