@@ -29,7 +29,7 @@ FROM scratch AS compat
 COPY --from=build /images/image-compat/ /
 LABEL org.opencontainers.image.title="Larder" \
       org.opencontainers.image.description="Larder with a shell, as a replacement for the images of Redis and Valkey" \
-      org.opencontainers.image.version="0.8.0" \
+      org.opencontainers.image.version="0.9.0" \
       org.opencontainers.image.licenses="(MIT OR Apache-2.0) AND GPL-2.0-only AND GPL-3.0-or-later"
 WORKDIR /data
 VOLUME /data
@@ -49,7 +49,7 @@ COPY --chown=999:999 --from=build /images/image/etc/larder /etc/larder
 COPY --chown=999:999 --from=build /images/image/data /data
 LABEL org.opencontainers.image.title="Larder" \
       org.opencontainers.image.description="A distributed cache that speaks the protocol of Redis" \
-      org.opencontainers.image.version="0.8.0" \
+      org.opencontainers.image.version="0.9.0" \
       org.opencontainers.image.licenses="MIT OR Apache-2.0"
 USER 999:999
 WORKDIR /data

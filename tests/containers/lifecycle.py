@@ -15,8 +15,8 @@ from kubelet import CORES, Kubelet
 from release import CHART, Checker, Release
 from sandbox import PACKAGING, until
 
-PREVIOUS_COMMIT = "7301cb5a3b1f88776bf7cbc8b801b4c2ece9e2f2"
-PREVIOUS_IMAGE = "larder:0.7.0"
+PREVIOUS_COMMIT = "4ae40376fd74045e527ab00e91a39ffacfa429a1"
+PREVIOUS_IMAGE = "larder:0.8.0"
 SETS = f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets"
 NO_MACHINE = "--set=nodes.nodeSelector.absent=label,tools.nodeSelector.absent=label"
 

@@ -14,7 +14,7 @@ pub struct Release {
 
 impl Release {
     /// The oldest release that may run beside this one. It defines the window of rolling upgrades.
-    pub const OLDEST_PEER: Release = Release::new(0, 7);
+    pub const OLDEST_PEER: Release = Release::new(0, 8);
 
     /// The release of this program.
     pub const CURRENT: Release = match (

@@ -21,7 +21,7 @@ use load::Load;
 use site::Site;
 
 /// The commit of [`Release::OLDEST_PEER`].
-pub const PREVIOUS_COMMIT: &str = "7301cb5a3b1f88776bf7cbc8b801b4c2ece9e2f2";
+pub const PREVIOUS_COMMIT: &str = "4ae40376fd74045e527ab00e91a39ffacfa429a1";
 
 /// Starts a deployment with a program.
 type Start = fn(&str) -> Result<Vec<Site>>;
