@@ -322,7 +322,7 @@ fn archive(program: &Program, target: &Path) -> Result<String> {
     for (args, _, place) in TEXTS {
         put(&staged, place, program.printed(args)?.as_bytes(), 0o644)?;
     }
-    for file in ["README.md", "LICENSE-MIT", "LICENSE-APACHE"] {
+    for file in ["README.md", "CHANGELOG.md", "LICENSE-MIT", "LICENSE-APACHE"] {
         put(&staged, file, &fs::read(root().join(file))?, 0o644)?;
     }
     put_monitoring(&staged)?;
