@@ -169,13 +169,13 @@ fn what_earlier_releases_stored_opens_whole() {
             count += 1;
         }
     }
-    assert!(count >= 18, "a release was not looked at");
+    assert!(count >= 20, "a release was not looked at");
 }
 
 #[test]
 fn memcached_items_of_earlier_releases_keep_their_flags() {
     for (commit, appendonly) in
-        ["f8d9da3", "6ad5efd6", "5a5a4edd", "f36c3bcf", "e5b0adce", "7301cb5a"]
+        ["f8d9da3", "6ad5efd6", "5a5a4edd", "f36c3bcf", "e5b0adce", "7301cb5a", "4ae40376"]
             .into_iter()
             .flat_map(|it| [(it, "no"), (it, "yes")])
     {
@@ -258,7 +258,7 @@ fn a_cluster_that_an_earlier_release_stored_starts_again() {
         assert_eq!(up.ended(), Some(0));
         count += 1;
     }
-    assert!(count >= 7, "a cluster was not looked at");
+    assert!(count >= 8, "a cluster was not looked at");
 }
 
 fn stored_by_0_5(name: &str) -> PathBuf {

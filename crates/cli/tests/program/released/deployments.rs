@@ -62,7 +62,7 @@ fn stored(name: &str) -> Vec<PathBuf> {
 #[ignore = "needs several servers"]
 fn the_regions_of_earlier_releases_open_and_go_on_merging() {
     let all = stored("regions");
-    assert!(all.len() >= 7, "a group was not looked at");
+    assert!(all.len() >= 8, "a group was not looked at");
     for stored in all {
         let folder = Folder::new("released-regions");
         let regions = start(&["region-1", "region-2"].map(|name| stored.join(name)), &folder);
