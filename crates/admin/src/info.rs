@@ -144,13 +144,10 @@ impl Info {
         self.text("regions_enabled") == "1"
     }
 
-    /// The databases that must stay sharded, because the server is a region. A region of 0.7 does not say, and needs all of them.
+    /// The databases that must stay sharded, because the server is a region.
     #[must_use]
     pub fn region_databases(&self) -> DatabaseSet {
-        match DatabaseSet::parse(self.text("region_databases")).filter(|it| !it.is_empty()) {
-            None if self.is_region() => (0..=u8::MAX).collect(),
-            named => named.unwrap_or_default(),
-        }
+        DatabaseSet::parse(self.text("region_databases")).unwrap_or_default()
     }
 
     /// Whether the server is a replica.

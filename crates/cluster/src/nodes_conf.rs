@@ -20,7 +20,7 @@
 //! | `roster TEXT` | the state of keepers and no-loss mode, with a checksum: see [`Saved`] |
 //! | `inSync ID,ID...` | on a keeper: the nodes that had the data of their shards |
 //! | `grantMs N` | with keepers: the longest grant that this node may have given |
-//! | `votesWhileLoading 1` | all members know that a loading replica is no copy |
+//! | `votesWhileLoading 1` | nothing; releases up to 0.8 wrote it |
 //! | `writtenBy RELEASE` | the release that wrote the file |
 //! | `leftCluster 1` | this node was reset, and does not join its seeds |
 //! | `removedNodes ID,ID...` | nodes that an operator has removed |
@@ -69,8 +69,6 @@ pub struct NodesConf {
     pub in_sync: Vec<NodeId>,
     /// With keepers: for how long an answer of this node may bind it.
     pub grant_ms: Option<u64>,
-    /// Without this mark, a node of 0.7 does not vote during its load.
-    pub may_vote_while_loading: bool,
     /// This node was reset, and has not been added to a cluster since.
     pub left_cluster: bool,
     /// Nodes that an operator has removed, oldest first.
@@ -244,7 +242,7 @@ impl NodesConf {
             } else if name == "grantMs" {
                 self.grant_ms = Some(number()?);
             } else if name == "votesWhileLoading" {
-                self.may_vote_while_loading = number()? != 0;
+                number()?;
             } else if name == "writtenBy" {
                 self.written_by = Release::parse(value);
             } else if name == "leftCluster" {
@@ -311,9 +309,6 @@ impl NodesConf {
         }
         if let Some(ms) = self.grant_ms {
             let _ = write!(text, " grantMs {ms}");
-        }
-        if self.may_vote_while_loading {
-            text.push_str(" votesWhileLoading 1");
         }
         for import in &self.imports {
             let _ = write!(text, " import {import}");

@@ -7,8 +7,7 @@
 //! The entry node sends `STREAM.SEQUENCE ON` or `OFF`, and only while no reply is under way. That request has no reply and
 //! needs no right. It is not a command, so no client can have it forwarded.
 //!
-//! The request may go on with the address and the name of the stream's client. Release 0.7 ignores those words, whereas it refuses
-//! further words in the handshake.
+//! The request may go on with the address and the name of the stream's client.
 
 use std::sync::Arc;
 

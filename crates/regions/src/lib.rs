@@ -22,7 +22,7 @@ pub use invalidations::{Invalidations, Selector};
 pub use marks::{Evicted, Mark, Marks};
 pub use marks_update::MarksUpdate;
 pub use names::{has_name, key_of, name_of};
-pub use rules::{RULES_QUESTION, RULES_VERSION, announcement};
+pub use rules::RULES_VERSION;
 pub use settings::{
     InvalidSettings, Member, Mode, Origin, Prefix, REGIONS_MAX, SOLE_QUEUE_CURE, Settings,
 };

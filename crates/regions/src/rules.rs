@@ -1,13 +1,8 @@
 //! The versions of the merge rules. A server always writes by the third. The merge itself has no versions, and stored states may come
 //! from the earlier ones, so the simulator writes by those too.
 
-use crate::settings::Settings;
-
-/// The number of the merge rules in INFO and in announcements.
+/// The number of the merge rules in INFO.
 pub const RULES_VERSION: u8 = Rules::Third as u8;
-
-/// The argument of `REGION LINK` that asks for the [`announcement`].
-pub const RULES_QUESTION: &str = "rules";
 
 /// A version of the merge rules.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,10 +19,4 @@ pub(crate) enum Rules {
 #[cfg(test)]
 impl Rules {
     pub const ALL: [Rules; 3] = [Rules::First, Rules::Second, Rules::Third];
-}
-
-/// The answer to [`RULES_QUESTION`]. A region of 0.7 opens no link without it, and adopts the rules that it names.
-pub fn announcement(settings: &Settings) -> String {
-    let (group, region) = (settings.group, settings.own().map_or("", |own| &own.name));
-    format!("group={group:016x} region={region} rules={RULES_VERSION} ready=true ready-3=true")
 }

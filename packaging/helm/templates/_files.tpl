@@ -95,7 +95,7 @@ storage-provider flash /tier
 {{ toYaml $all }}
 {{- end }}
 
-{{/* The Secret of the built-in user oncall, or nothing. Release 0.7 masks no keys, so `apply` adds the user once all nodes are upgraded. */}}
+{{/* The Secret of the built-in user oncall, or nothing. */}}
 {{- define "larder.oncallSecret" -}}
 {{- if and (.Values.oncall).enabled (not (hasKey (default dict .Values.users) "oncall")) (not (regexMatch `^v?0\.7($|[^0-9])` (toString .Values.image.tag))) -}}
 {{- if (.Values.oncall).existingSecret }}{{ (.Values.oncall).existingSecret }}{{ else if not .Values.nodes.existingSecret }}{{ include "larder.name" . }}-oncall{{ end -}}

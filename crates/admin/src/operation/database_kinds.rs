@@ -47,10 +47,9 @@ pub(crate) fn unable_member(survey: &Survey, unsharded: DatabaseSet) -> Option<S
         let (info, address) = (survey.info(node.id)?, &node.address);
         let linked = info.region_databases();
         if let Some(db) = unsharded.iter().find(|db| linked.contains(*db)) {
-            return Some(match linked.contains(u8::MAX) {
-                true => format!("Node {address} belongs to a region, and needs Larder 0.8 for unsharded databases."),
-                false => format!("Node {address} belongs to a region, and database {db} must stay sharded because its keys travel."),
-            });
+            return Some(format!(
+                "Node {address} belongs to a region, and database {db} must stay sharded because its keys travel."
+            ));
         }
         node.databases.is_none().then(|| {
             format!(

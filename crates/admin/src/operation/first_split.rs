@@ -173,9 +173,7 @@ fn unsharding(
     kept: DatabaseSet,
 ) -> Vec<String> {
     let survey = session.survey();
-    // A region of 0.7 names all databases. Its refusal to unshard one then advises the upgrade.
-    let linked = survey.info(survey.seed).map(Info::region_databases);
-    let linked = linked.filter(|it| !it.contains(u8::MAX)).unwrap_or_default();
+    let linked = survey.info(survey.seed).map(Info::region_databases).unwrap_or_default();
     let bound = broken.iter().filter(|db| linked.contains(*db));
     let mut lines: Vec<String> =
         bound.map(|db| out_of_group(databases, linked, db, kept.contains(db))).collect();

@@ -10,7 +10,6 @@ use std::ops::ControlFlow;
 use std::str::FromStr;
 
 use larder_base::DatabaseSet;
-use larder_base::release::Release;
 use larder_cluster::layout::Health;
 use larder_regions::Settings;
 use larder_remote::{Cause, Connection, Error};
@@ -28,8 +27,6 @@ use crate::{Address, Info, Pool, Value, replies};
 
 /// The user as which the links between profiles log in.
 pub const LINK_USER: &str = "region-link";
-/// The first release whose regions know other databases than 0.
-const WITH_DATABASES: Release = Release::new(0, 8);
 
 /// A region as the operator names it: `NAME=HOST:PORT[,HOST:PORT...]`.
 #[derive(Clone, Debug)]
@@ -58,8 +55,6 @@ struct Primary {
     /// The default if it has never been a region.
     settings: Settings,
     owns_slots: bool,
-    /// A node of its region that is older than [`WITH_DATABASES`].
-    outdated: Option<Address>,
 }
 
 impl Primary {
@@ -148,12 +143,6 @@ fn servers_at(pool: &mut Pool, seed: &Address) -> Result<Servers, Failure> {
     let survey = pool.survey_from(seed)?;
     let mut servers =
         Servers { has_slots: survey.layout.owners().next().is_some(), ..Servers::default() };
-    let release = |id| Release::parse(survey.info(id)?.text("larder_version"));
-    let outdated = survey
-        .layout
-        .nodes
-        .iter()
-        .find(|node| release(node.id).is_some_and(|it| it < WITH_DATABASES));
     for node in &survey.layout.nodes {
         let address = node.address.clone();
         window::require(&address, survey.info(node.id).map_or("", |it| it.text("larder_version")))?;
@@ -173,7 +162,6 @@ fn servers_at(pool: &mut Pool, seed: &Address) -> Result<Servers, Failure> {
                     info: info.clone(),
                     settings,
                     owns_slots,
-                    outdated: outdated.map(|node| node.address.clone()),
                 });
             }
             None if node.is_primary() || node.health == Health::Unknown => {

@@ -40,7 +40,7 @@ fn shard(is_no_loss: bool) -> Cluster {
     for replica in [&cluster[1], &cluster[2]] {
         until("it may vote during a load", || {
             let conf = std::fs::read_to_string(replica.path("nodes.conf")).unwrap();
-            conf.contains("votesWhileLoading") && replica.ask("DBSIZE").number::<u64>() == KEYS
+            conf.contains(" roster ") && replica.ask("DBSIZE").number::<u64>() == KEYS
         });
         // Only the keys of the AOF's base are loaded slowly.
         until("its AOF is rewritten", || replica.try_ask("BGREWRITEAOF").is_ok());

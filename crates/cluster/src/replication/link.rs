@@ -490,10 +490,7 @@ impl Link {
         if let Some((credentials, _)) = self.config.member.clone() {
             self.ask(Asked::Option, &["REPLCONF", "larder-member", &credentials]);
         }
-        // A primary of 0.7 refuses a replica that does not name what it knows of regions.
-        let own = ["REPLCONF", "larder", "1", "capa", "region-rules-2", "capa", "module-types"];
-        let mut words =
-            [&own[..], &["capa", "region-rules-3", "capa", "region-prefixes-2"]].concat();
+        let mut words = vec!["REPLCONF", "larder", "1"];
         if self.config.is_never_promoted {
             words.extend(["capa", "never-promoted"]);
         }

@@ -95,7 +95,7 @@ impl<'r> Link<'r> {
         self.viewer.may_run(command)
     }
 
-    /// Begins a transaction. That fails only for a user without MULTI on Redis, Valkey or release 0.7.
+    /// Begins a transaction. That fails only for a user without MULTI on Redis or Valkey.
     fn begin(&mut self) -> Result<bool, Error> {
         let may_transact = self.may_run(&["MULTI"]) && self.may_run(&["EXEC"]);
         for command in

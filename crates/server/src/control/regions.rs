@@ -3,7 +3,6 @@
 use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_regions::link::PROTOCOL;
-use larder_regions::{RULES_QUESTION, announcement};
 
 use super::named;
 use crate::dispatch::runner::{Call, ControlCommand};
@@ -78,9 +77,6 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
             setup::configure(server, args.at(2), join).map_err(refused)?;
             call.runner.stats.dirty += 1;
             call.reply().ok();
-        }
-        "link" if args.is(2, RULES_QUESTION) => {
-            call.reply().bulk(announcement(&server.node.engine.regions.settings).as_bytes());
         }
         "link" => {
             if !args.is(2, PROTOCOL) {

@@ -22,7 +22,7 @@ const GAP: Duration = Duration::from_millis(500);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The time between two looks for new holders, and the first pause after a failure.
 const ROUND: Duration = Duration::from_secs(2);
-/// A node of release 0.7 refuses every copy.
+/// A node may refuse every copy, as when its users differ.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// The thread drops it when it has sent the events.

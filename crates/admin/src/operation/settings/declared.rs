@@ -4,8 +4,7 @@
 use std::collections::BTreeMap;
 
 use larder_base::number::parse_memory;
-use larder_base::release::Release;
-use larder_cluster::layout::{Address, Node};
+use larder_cluster::layout::Node;
 use larder_config::user_limits::UserLimits;
 
 use super::change::{self, Change};
@@ -19,11 +18,6 @@ use crate::operation::failure::Failure;
 use crate::operation::room;
 use crate::operation::session::{Outcome, Session, Task};
 use crate::plan::{Draft, Step};
-use crate::survey::Survey;
-
-/// The rule of the login for on-call staff, and the first release that knows it.
-const MASKS_RULE: &str = "+keystats|masked";
-const WITH_MASKS: Release = Release::new(0, 8);
 
 /// How the nodes write each user's declared rules. Asking them leaves lines in their logs, so a watch asks only once.
 #[derive(Default)]
@@ -88,14 +82,6 @@ pub fn user_changes(
     let caller = session.pool.access().user.clone().unwrap_or_else(|| DEFAULT_USER.to_owned());
     forms.0.retain(|name, (rules, _)| wanted.get(name) == Some(&*rules));
     for (name, declared) in wanted {
-        if held.get(name).is_none_or(Option::is_none)
-            && declared.iter().any(|rule| rule == MASKS_RULE)
-            && let Some(node) = node_without_masks(session.survey())
-        {
-            let reason = format!("{node} is not known to run Larder {WITH_MASKS} or later");
-            session.operator.note(&format!("The user {name} is added later, because {reason}."));
-            continue;
-        }
         if *name == caller {
             require_own_password(session, name, declared)?;
         }
@@ -125,13 +111,6 @@ pub fn user_changes(
     let surplus = surplus.into_iter().filter(|name| name != crate::regions::LINK_USER);
     changes.extend(surplus.map(|name| Change::DeleteUser { name }));
     Ok(changes)
-}
-
-/// A node that may ignore [`MASKS_RULE`], and so show its user the keys and values in the slow log.
-fn node_without_masks(survey: &Survey) -> Option<Address> {
-    let release = |id| Release::parse(survey.info(id)?.text("larder_version"));
-    let mut nodes = survey.layout.nodes.iter();
-    nodes.find(|it| release(it.id).is_none_or(|it| it < WITH_MASKS)).map(|it| it.address.clone())
 }
 
 fn require_own_password(session: &Session, name: &str, rules: &[String]) -> Result<(), Failure> {
@@ -219,28 +198,4 @@ pub fn plan(session: &mut Session, changes: &[Change], draft: &Draft) -> Result<
         session.inherited.entry(id).or_default().extend(options);
     }
     Ok(steps)
-}
-
-#[cfg(test)]
-mod tests {
-    use larder_cluster::NodeId;
-    use larder_cluster::layout::Layout;
-
-    use super::*;
-    use crate::{Info, NodeState};
-
-    #[test]
-    fn the_rule_for_masks_waits_for_an_old_node_and_for_a_silent_one() {
-        let [new, other] = [b'a', b'b'].map(|byte| NodeId::parse(&[byte; NodeId::LEN]).unwrap());
-        let state = |version: Option<&str>| NodeState {
-            info: version.map(|it| Info::parse(&format!("larder_version:{it}"))),
-            ..NodeState::default()
-        };
-        for (version, waits) in [(Some("0.7.0"), true), (None, true), (Some("0.8.0"), false)] {
-            let nodes = [(new, 1), (other, 2)].map(|it| Node::new(it.0, Address::new("n", it.1)));
-            let states = BTreeMap::from([(new, state(Some("0.8.0"))), (other, state(version))]);
-            let survey = Survey { layout: Layout::new(nodes.into()), states, seed: new };
-            assert_eq!(node_without_masks(&survey), waits.then(|| Address::new("n", 2)));
-        }
-    }
 }

@@ -81,13 +81,6 @@ impl Operation<'_> {
         settings: &Settings,
     ) -> Result<(), Failure> {
         let (address, unsharded) = (&primary.address, primary.info.unsharded());
-        let is_new = settings.names_databases() || !unsharded.is_empty();
-        if let Some(node) = primary.outdated.as_ref().filter(|_| is_new) {
-            return Err(Failure::new(format!(
-                "Node {node} runs Larder 0.7, whose regions know only database 0 and have no unsharded databases."
-            ))
-            .advise("Upgrade all nodes of all regions first."));
-        }
         let linked = settings.linked_databases();
         if let Some(db) = linked.iter().find(|db| unsharded.contains(*db)) {
             return Err(Failure::new(format!(

@@ -37,7 +37,6 @@ impl Core {
             synced_history: self.restart.following.history.filter(|_| self.members.me.is_replica()),
             in_sync: self.restart.shard_restart.in_sync.keys().copied().collect(),
             grant_ms: self.has_keepers().then(|| self.detection.longest_grant_ms()),
-            may_vote_while_loading: self.has_keepers(),
             written_by: Some(Release::CURRENT),
             ..NodesConf::default()
         };
