@@ -33,6 +33,8 @@ enum Task {
     Crash(check::crash::Args),
     /// The append-only file on a simulated disk that fails at every moment.
     CrashPoints(check::crash_points::Args),
+    /// Job queues behind the proxy lose no more than on Valkey in network cuts and outages; needs root.
+    Cuts(check::cuts::Args),
     /// Random commands get the same replies as from Redis.
     Differential(check::differential::Args),
     /// Larder with stored users recovers from disasters as Valkey does.
@@ -136,6 +138,7 @@ fn main() -> Result<()> {
         Task::Conformance(args) => check::conformance::run(&args),
         Task::Crash(args) => check::crash::run(&args),
         Task::CrashPoints(args) => check::crash_points::run(&args),
+        Task::Cuts(args) => check::cuts::run(&args),
         Task::Differential(args) => check::differential::run(&args),
         Task::Disasters(args) => check::disasters::run(&args),
         Task::Endpoint(args) => check::endpoint::run(&args),

@@ -538,6 +538,19 @@ pub const LONG: Tier = Tier {
             ],
         ).covering(&[paths::APPLICATIONS, paths::LIBRARIES])
         .at(Timed),
+        step(
+            "cuts",
+            "behind the proxy, a cut loses no job and an outage ends no worker",
+            &[VALKEY_91, PythonPackages, Node, Need::Haproxy, Need::Applications, Need::Namespaces],
+            &[
+                Check("cuts --rounds 27|100"),
+                Check("cuts --queues celery,rq,sidekiq,bullmq"),
+                Check("cuts --rounds 10|40 failover rolling-restart"),
+                Check("cuts --rounds 20 --queues celery failover"),
+                Check("cuts --rounds 1 --queues celery rolling-restart"),
+            ],
+        ).covering(&[paths::APPLICATIONS])
+        .at(Timed),
         // Ten rounds find a fault that strikes in every fourth round with a probability of 94 %.
         step(
             "failovers",

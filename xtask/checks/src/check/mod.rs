@@ -9,6 +9,7 @@ pub mod clients;
 pub mod conformance;
 pub mod crash;
 pub mod crash_points;
+pub mod cuts;
 pub mod differential;
 pub mod disasters;
 pub mod endpoint;
