@@ -103,13 +103,19 @@ pub struct RoutingNode {
     pub serves_copy: bool,
     /// Whether it may run writes of Sentinel clients.
     pub intake: Intake,
+    /// The epoch of its slots, or 0 if it has none.
+    pub term: u64,
+    /// It is a primary that has taken over every write of the primary with this term.
+    pub inherited_term: Option<u64>,
+    /// It knows the subscriptions and shared scripts in the tickets of a proxy's clients.
+    pub reads_long_tickets: bool,
 }
 
 /// Whether a node's forwarding port may run writes of Sentinel clients. They repeat their unanswered requests when they learn of
 /// another primary, so the Sentinel ports name a successor only when its predecessor's intake is over.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Intake {
-    /// It has no such clients. Nodes of release 0.7 always say that.
+    /// It has no such clients.
     #[default]
     Over,
     /// It serves them, as the primary or for its successor.

@@ -8,8 +8,8 @@ use larder_base::release::Release;
 use super::extensions::Extensions;
 use super::introduction::{INTRODUCTION_VERSION, Introduction};
 use super::{
-    Address, Body, Decoded, GOSSIP_BYTES, Gossip, Header, Kind, LIGHT, LIGHT_HEADER_BYTES, Message,
-    ROSTER, SETTINGS, SHORT, SIGNATURE, VERSION, short,
+    Address, Body, Decoded, GOSSIP_BYTES, Gossip, Header, Kind, LIGHT, LIGHT_HEADER_BYTES,
+    MESSAGE_COUNT, Message, NUMBERED, ROSTER, SETTINGS, SHORT, SIGNATURE, VERSION, short,
 };
 use crate::SlotSet;
 use crate::node_id::NodeId;
@@ -45,7 +45,7 @@ fn read(frame: &[u8]) -> Option<Decoded> {
     }
     if kind & LIGHT != 0 {
         let body = Reader(frame.get(LIGHT_HEADER_BYTES..)?);
-        return Some(Decoded::Light(read_light_body(kind & !LIGHT, body)?));
+        return Some(Decoded::Light(read_light_body(kind & !LIGHT, count, body)?));
     }
     let (header, extensions) = read_header(port, &mut bytes)?;
     let body = read_body(kind, count, extensions, bytes)?;
@@ -120,8 +120,8 @@ fn read_body(kind: u16, count: u16, extensions: u16, mut bytes: Reader<'_>) -> O
             let extensions = Extensions::decode(extensions, bytes.0)?;
             return Some(Body::Heartbeat { kind: known, gossip, extensions });
         }
-        Kind::Publish => return read_publish(false, bytes),
-        Kind::PublishShard => return read_publish(true, bytes),
+        Kind::Publish => return read_publish(false, false, bytes),
+        Kind::PublishShard => return read_publish(true, false, bytes),
         Kind::Module | Kind::VoteRefused => return Some(Body::Other(kind)),
         Kind::Fail => Body::Fail(read_id(&mut bytes)?),
         Kind::VoteRequest => Body::VoteRequest,
@@ -137,10 +137,13 @@ fn read_body(kind: u16, count: u16, extensions: u16, mut bytes: Reader<'_>) -> O
     bytes.0.is_empty().then_some(body)
 }
 
-fn read_light_body(kind: u16, bytes: Reader<'_>) -> Option<Body> {
+fn read_light_body(kind: u16, count: u16, mut bytes: Reader<'_>) -> Option<Body> {
+    if kind == MESSAGE_COUNT {
+        return Some(Body::MessageCount { base: bytes.u64_be().ok()?, last: bytes.u64_be().ok()? });
+    }
     match Kind::from_number(kind)? {
-        Kind::Publish => read_publish(false, bytes),
-        Kind::PublishShard => read_publish(true, bytes),
+        Kind::Publish => read_publish(false, count == NUMBERED, bytes),
+        Kind::PublishShard => read_publish(true, false, bytes),
         Kind::Module => Some(Body::Other(kind)),
         Kind::Ping
         | Kind::Pong
@@ -154,12 +157,14 @@ fn read_light_body(kind: u16, bytes: Reader<'_>) -> Option<Body> {
     }
 }
 
-fn read_publish(sharded: bool, mut bytes: Reader<'_>) -> Option<Body> {
+fn read_publish(sharded: bool, is_numbered: bool, mut bytes: Reader<'_>) -> Option<Body> {
     let channel_len = bytes.u32_be().ok()?;
     let message_len = bytes.u32_be().ok()?;
     let channel = bytes.take(channel_len).ok()?.to_vec();
     let message = bytes.take(message_len).ok()?.to_vec();
-    bytes.0.is_empty().then_some(Body::Publish { channel, message, sharded })
+    // Redis and Valkey do not define the count field of a light header.
+    let number = if is_numbered && !bytes.0.is_empty() { Some(bytes.u64_be().ok()?) } else { None };
+    bytes.0.is_empty().then_some(Body::Publish { channel, message, sharded, number })
 }
 
 fn read_gossip(bytes: &mut Reader<'_>) -> Option<Gossip> {

@@ -21,17 +21,37 @@ pub fn encode(message: &Message, known: ExtensionSet) -> Vec<u8> {
 
 /// A published message for a peer that reads light headers.
 #[must_use]
-pub fn encode_light_publish(channel: &[u8], message: &[u8], sharded: bool) -> Vec<u8> {
+pub fn encode_light_publish(
+    channel: &[u8],
+    message: &[u8],
+    sharded: bool,
+    number: Option<u64>,
+) -> Vec<u8> {
     let kind = if sharded { Kind::PublishShard } else { Kind::Publish };
-    let mut out = Vec::with_capacity(LIGHT_HEADER_BYTES + 8 + channel.len() + message.len());
+    let count = number.map_or(0, |_| super::NUMBERED);
+    let mut out = light_header(kind.number(), count, 16 + channel.len() + message.len());
+    write_publish(channel, message, &mut out);
+    out.extend(number.into_iter().flat_map(u64::to_be_bytes));
+    seal(out)
+}
+
+/// The frame of a [`Body::MessageCount`].
+#[must_use]
+pub fn encode_message_count(base: u64, last: u64) -> Vec<u8> {
+    let mut out = light_header(super::MESSAGE_COUNT, 0, 16);
+    out.extend([base, last].into_iter().flat_map(u64::to_be_bytes));
+    seal(out)
+}
+
+fn light_header(kind: u16, count: u16, body_bytes: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(LIGHT_HEADER_BYTES + body_bytes);
     out.extend(SIGNATURE);
     out.extend([0; 4]);
     out.extend(VERSION.to_be_bytes());
     out.extend([0; 2]);
-    out.extend((kind.number() | LIGHT).to_be_bytes());
-    out.extend([0; 2]);
-    write_publish(channel, message, &mut out);
-    seal(out)
+    out.extend((kind | LIGHT).to_be_bytes());
+    out.extend(count.to_be_bytes());
+    out
 }
 
 /// Enters the length of the frame. Nothing longer than a frame may be is ever encoded.
@@ -60,6 +80,7 @@ impl Body {
             Body::Vote => Kind::Vote,
             Body::Update { .. } => Kind::Update,
             Body::ManualFailover => Kind::ManualFailover,
+            Body::MessageCount { .. } => return super::MESSAGE_COUNT,
             Body::Roster(_) => return super::ROSTER,
             Body::Settings(_) => return super::SETTINGS,
             Body::Other(number) => return *number,
@@ -126,7 +147,11 @@ fn write_body(body: &Body, known: ExtensionSet, out: &mut Vec<u8>) -> u16 {
             out.extend(owner.as_bytes());
             out.extend_from_slice(&slots.to_bitmap());
         }
-        Body::VoteRequest | Body::Vote | Body::ManualFailover | Body::Other(_) => {}
+        Body::VoteRequest
+        | Body::Vote
+        | Body::ManualFailover
+        | Body::MessageCount { .. }
+        | Body::Other(_) => {}
     }
     0
 }

@@ -19,7 +19,7 @@ mod short;
 mod upkeep;
 
 pub use decode::{Malformed, decode};
-pub use encode::{encode, encode_light_publish};
+pub use encode::{encode, encode_light_publish, encode_message_count};
 pub use extensions::{ExtensionSet, Extensions};
 pub use failover::FailoverNotice;
 pub use introduction::{ClusterSecret, Identity, Introduction, Nonces, Token};
@@ -63,6 +63,12 @@ const ROSTER: u16 = 0x4C10;
 const SETTINGS: u16 = 0x4C11;
 /// The type of a heartbeat in its short form.
 const SHORT: u16 = 0x4C12;
+/// The type of [`Body::MessageCount`], which has a light header.
+const MESSAGE_COUNT: u16 = 0x4C13;
+/// The count field of a light published message that ends with its number.
+const NUMBERED: u16 = 1;
+/// The first release that reads both.
+pub const NUMBERS_SINCE: Release = Release::new(0, 9);
 /// Bit of the type field that announces a light header.
 const LIGHT: u16 = 0x8000;
 
@@ -358,6 +364,15 @@ pub enum Body {
         message: Vec<u8>,
         /// For one shard only.
         sharded: bool,
+        /// Its place among the sender's messages for all nodes. Only a light frame can have one.
+        number: Option<u64>,
+    },
+    /// How far the sender's published messages have come, so that the receiver knows whether it has missed any.
+    MessageCount {
+        /// The numbers of its present run follow this one.
+        base: u64,
+        /// The last number that it has sent.
+        last: u64,
     },
     /// A request for a vote.
     VoteRequest,

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | 0..2 | Flags |
 //! | 2..14 | The forwarding, reader and Sentinel ports, each without and with TLS |
+//! | 14..22 | One more than the inherited term, or 0; since 0.9 |
 //!
 //! Later versions may append fields.
 
@@ -17,6 +18,7 @@ const HIDDEN: u16 = 8;
 const NEVER_PROMOTED: u16 = 16;
 const DISK_WORKS: u16 = 32;
 const DISK_FAILS: u16 = 64;
+const READS_LONG_TICKETS: u16 = 1 << 7;
 const BEHIND: u16 = 1 << 10;
 const UNREPLICATED_WRITES: u16 = 1 << 11;
 const TOOK_OVER_BEHIND: u16 = 1 << 12;
@@ -44,6 +46,10 @@ pub struct ServiceNotice {
     pub has_unreplicated_writes: bool,
     /// It is a primary that was not known to be in sync when it took over.
     pub took_over_behind: bool,
+    /// It is a primary that has taken over every write of the primary with this epoch.
+    pub inherited_term: Option<u64>,
+    /// It knows the subscriptions and shared scripts in the tickets of a proxy's clients.
+    pub reads_long_tickets: bool,
 }
 
 impl ServiceNotice {
@@ -55,6 +61,7 @@ impl ServiceNotice {
             (PRIMARY_CRASHED, self.saw_crash),
             (DISK_WORKS, self.disk_works == Some(true)),
             (DISK_FAILS, self.disk_works == Some(false)),
+            (READS_LONG_TICKETS, self.reads_long_tickets),
             (BEHIND, self.is_behind),
             (UNREPLICATED_WRITES, self.has_unreplicated_writes),
             (TOOK_OVER_BEHIND, self.took_over_behind),
@@ -65,7 +72,8 @@ impl ServiceNotice {
         ];
         let flags = bits.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (bit, _)| all | bit);
         let ports = [forward, reader, sentinel].into_iter().flat_map(|it| [it.plain, it.tls]);
-        std::iter::once(flags).chain(ports).flat_map(u16::to_be_bytes).collect()
+        let term = self.inherited_term.map_or(0, |term| term.wrapping_add(1)).to_be_bytes();
+        std::iter::once(flags).chain(ports).flat_map(u16::to_be_bytes).chain(term).collect()
     }
 
     pub(super) fn decode(payload: &[u8]) -> Option<ServiceNotice> {
@@ -76,7 +84,10 @@ impl ServiceNotice {
             is_hidden: flags & HIDDEN != 0,
             is_never_promoted: flags & NEVER_PROMOTED != 0,
         };
+        let term = payload.get(14..).and_then(<[u8]>::first_chunk).copied().map(u64::from_be_bytes);
         Some(ServiceNotice {
+            inherited_term: term.and_then(|term| term.checked_sub(1)),
+            reads_long_tickets: flags & READS_LONG_TICKETS != 0,
             ports: ServicePorts { forward: pair()?, reader: pair()?, sentinel: pair()?, listing },
             serves_copy: flags & SERVES_COPY != 0,
             intake: match flags & (INTAKE_OPEN | INTAKE_ENDING) {

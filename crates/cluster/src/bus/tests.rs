@@ -71,8 +71,13 @@ fn bodies() -> Vec<Body> {
     vec![
         heartbeat(),
         Body::Fail(header().sender),
-        Body::Publish { channel: b"news".to_vec(), message: vec![0; 300], sharded: false },
-        Body::Publish { channel: Vec::new(), message: Vec::new(), sharded: true },
+        Body::Publish {
+            channel: b"news".to_vec(),
+            message: vec![0; 300],
+            sharded: false,
+            number: None,
+        },
+        Body::Publish { channel: Vec::new(), message: Vec::new(), sharded: true, number: None },
         Body::VoteRequest,
         Body::Vote,
         Body::Update { owner: header().sender, config_epoch: 9, slots: SlotSet::all() },
@@ -105,11 +110,27 @@ fn frames_have_the_lengths_of_the_real_servers() {
 
 #[test]
 fn a_light_message_is_read_back() {
-    let frame = encode_light_publish(b"news", b"hello", true);
+    let frame = encode_light_publish(b"news", b"hello", true, None);
     assert_eq!(frame.len(), 16 + 8 + 9);
-    let body =
-        Body::Publish { channel: b"news".to_vec(), message: b"hello".to_vec(), sharded: true };
+    let body = Body::Publish {
+        channel: b"news".to_vec(),
+        message: b"hello".to_vec(),
+        sharded: true,
+        number: None,
+    };
     assert_eq!(decode(&frame), Ok(Decoded::Light(body)));
+    let numbered = Body::Publish {
+        channel: b"a".to_vec(),
+        message: Vec::new(),
+        sharded: false,
+        number: Some(7),
+    };
+    assert_eq!(
+        decode(&encode_light_publish(b"a", b"", false, Some(7))),
+        Ok(Decoded::Light(numbered))
+    );
+    let count = Body::MessageCount { base: 3, last: 7 };
+    assert_eq!(decode(&encode_message_count(3, 7)), Ok(Decoded::Light(count)));
 }
 
 #[test]

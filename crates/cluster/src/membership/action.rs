@@ -108,6 +108,19 @@ pub enum Action {
         message: Vec<u8>,
         /// Whether it is for subscribers of SSUBSCRIBE.
         sharded: bool,
+        /// The node that has published it.
+        from: NodeId,
+        /// Its place among that node's messages, if it says so.
+        number: Option<u64>,
+    },
+    /// Another node says how far its published messages have come.
+    CountMessages {
+        /// That node.
+        from: NodeId,
+        /// The numbers of its present run follow this one.
+        base: u64,
+        /// The last number that it has sent.
+        last: u64,
     },
     /// Write a line to the server's log.
     Log(LogLevel, String),

@@ -49,6 +49,8 @@ pub struct Core {
     pub(super) unsharded: DatabaseSet,
     /// The state of the forwarding port, which the core only announces.
     pub(super) intake: crate::routing::Intake,
+    /// The base and the last of the numbers of this node's published messages, if it gives them any.
+    pub(super) message_count: Option<(u64, u64)>,
     pub(super) stats: Stats,
     pub(super) output: Output,
     pub(super) ticks: u64,
@@ -94,6 +96,7 @@ impl Core {
             current_epoch: 0,
             unsharded: DatabaseSet::EMPTY,
             intake: Default::default(),
+            message_count: None,
             stats: Stats::default(),
             output: Output::default(),
             ticks: 0,
@@ -165,8 +168,8 @@ impl Core {
             Event::Data(report) => self.data_reported(report),
             Event::Source(source) => self.source_reached(source),
             Event::Shutdown(step) => self.shutdown_step(step),
-            Event::Publish { channel, message, sharded } => {
-                self.publish(&channel, &message, sharded);
+            Event::Publish { channel, message, sharded, number } => {
+                self.publish(&channel, &message, sharded, number);
             }
             Event::PrimarySetSlot(number, change) => self.primary_set_slot(number, &change),
             Event::PrimaryOpenSlots(text) => self.take_open_slots(&text),

@@ -78,6 +78,8 @@ pub enum Event {
         message: Vec<u8>,
         /// SPUBLISH: only this shard's nodes get it.
         sharded: bool,
+        /// Its place among this node's messages for all nodes.
+        number: Option<u64>,
     },
     /// On a replica: what its primary does with a slot (CLUSTER SETSLOT in the replication stream).
     PrimarySetSlot(u16, SlotChange),

@@ -334,6 +334,9 @@ impl Node {
             services: self.services.map(|notice| notice.ports),
             serves_copy: self.services.is_some_and(|notice| notice.serves_copy),
             intake: self.services.map(|notice| notice.intake).unwrap_or_default(),
+            term: if self.owns_slots() { self.config_epoch } else { 0 },
+            inherited_term: self.services.and_then(|notice| notice.inherited_term),
+            reads_long_tickets: self.services.is_some_and(|notice| notice.reads_long_tickets),
         }
     }
 

@@ -2,13 +2,43 @@
 
 use std::sync::Arc;
 
+use super::action::{Action, Frame, Lane};
 use super::core::Core;
+use super::event::LinkId;
 use super::node::{Node, NodeKey};
 use crate::bus::{self, Body, Kind, flags};
 
 impl Core {
+    /// This node's messages have numbers that follow `base`.
+    pub fn number_messages(&mut self, base: u64) {
+        self.message_count = Some((base, base));
+    }
+
+    /// An outbound link has got an answer. The peer skips light frames until it knows this node, so the count is repeated, ever
+    /// more seldom.
+    pub(super) fn send_message_count(&mut self, link: LinkId) {
+        if let Some((base, last)) = self.message_count
+            && self
+                .links
+                .get(link)
+                .is_some_and(|it| it.reads_numbers && it.answers.is_power_of_two())
+        {
+            let bytes = bus::encode_message_count(base, last).into();
+            self.push(Action::Send { link, frame: Frame { bytes, lane: Lane::Messages } });
+        }
+    }
+
     /// Sends a message to all nodes, or to those of this shard. Newer nodes get it without the full header.
-    pub(super) fn publish(&mut self, channel: &[u8], message: &[u8], sharded: bool) {
+    pub(super) fn publish(
+        &mut self,
+        channel: &[u8],
+        message: &[u8],
+        sharded: bool,
+        number: Option<u64>,
+    ) {
+        if let Some(((_, last), number)) = self.message_count.as_mut().zip(number) {
+            *last = number;
+        }
         let shard = self.members.my_primary().map(|node| node.key);
         let addressed = |node: &&Node| {
             !sharded || Some(node.key) == shard || (shard.is_some() && node.primary() == shard)
@@ -22,16 +52,26 @@ impl Core {
         let (light, full): (Vec<&Node>, Vec<&Node>) = nodes.partition(reads_light);
         let light: Vec<_> = light.into_iter().filter_map(|node| node.outbound).collect();
         let full: Vec<NodeKey> = full.into_iter().map(|node| node.key).collect();
-        if !light.is_empty() {
-            let frame: Arc<[u8]> = bus::encode_light_publish(channel, message, sharded).into();
+        let reads_numbers = |id: &LinkId| self.links.get(*id).is_some_and(|it| it.reads_numbers);
+        let (numbered, plain): (Vec<LinkId>, _) = light.into_iter().partition(reads_numbers);
+        for (links, number) in [(numbered, number), (plain, None)] {
+            if links.is_empty() {
+                continue;
+            }
+            let frame: Arc<[u8]> =
+                bus::encode_light_publish(channel, message, sharded, number).into();
             let kind = if sharded { Kind::PublishShard } else { Kind::Publish };
-            for link in light {
+            for link in links {
                 self.send_frame(link, kind, Arc::clone(&frame));
             }
         }
         if !full.is_empty() {
-            let body =
-                Body::Publish { channel: channel.to_vec(), message: message.to_vec(), sharded };
+            let body = Body::Publish {
+                channel: channel.to_vec(),
+                message: message.to_vec(),
+                sharded,
+                number: None,
+            };
             self.broadcast(&full, &body);
         }
     }

@@ -161,13 +161,17 @@ impl Core {
         if let Body::Heartbeat { .. } = body {
             return;
         }
+        if let (&Body::MessageCount { base, last }, Some(node)) = (&body, self.members.get(key)) {
+            return self.push(Action::CountMessages { from: node.id, base, last });
+        }
         let Some(kind) = Kind::from_number(body.kind_number()) else { return };
         self.stats.count_received(kind);
         match (body, header) {
             (Body::Fail(failed), _) => self.fail_received(key, failed),
-            (Body::Publish { channel, message, sharded }, _) => {
-                let is_relayed = self.members.get(key).is_some_and(|node| node.services.is_some());
-                self.push(Action::Deliver { is_relayed, channel, message, sharded });
+            (Body::Publish { channel, message, sharded, number }, _) => {
+                let Some(node) = self.members.get(key) else { return };
+                let (from, is_relayed) = (node.id, node.services.is_some());
+                self.push(Action::Deliver { is_relayed, channel, message, sharded, from, number });
             }
             (Body::VoteRequest, Some(header)) => {
                 // It may have become a replica after its last heartbeat: it says so here, too.
@@ -191,6 +195,7 @@ impl Core {
                 | Body::Vote
                 | Body::Roster(_)
                 | Body::Settings(_)
+                | Body::MessageCount { .. }
                 | Body::Other(_)
                 | Body::Heartbeat { .. },
                 _,
@@ -443,6 +448,7 @@ impl Core {
         counts.answers += 1;
         let fresh = counts.answers > counts.old_answers;
         let created = counts.created;
+        self.send_message_count(link);
         let confirms = fresh && !self.objects(key, gossip);
         let asked = self.members.get(key).and_then(|node| node.ping_sent);
         self.members.take_answer(key, self.now, confirms);

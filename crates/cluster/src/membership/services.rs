@@ -116,6 +116,8 @@ impl Core {
                 && self.data.has_aof
                 && self.data.disk_fault_ms.is_none(),
             took_over_behind: self.members.me.owns_slots() && self.election.was_behind(),
+            inherited_term: self.election.inherited_term().filter(|_| self.members.me.owns_slots()),
+            reads_long_tickets: true,
             saw_crash: primary.is_some_and(|it| self.sees_crash(it)),
         };
         let before = self.members.me.services.replace(notice);

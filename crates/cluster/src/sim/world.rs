@@ -445,7 +445,8 @@ impl World {
             Action::Obey(_)
             | Action::NameHistory(_)
             | Action::AwaitOffset(_)
-            | Action::Deliver { .. } => {}
+            | Action::Deliver { .. }
+            | Action::CountMessages { .. } => {}
             Action::Log(level, line) => {
                 if level >= LogLevel::Notice {
                     self.log(node, &line);

@@ -195,6 +195,7 @@ impl Node {
             Action::Log(_, line) => self.log.push(format!("{} {line}", self.now().get())),
             Action::Reply { result, .. } => self.replies.push(result),
             Action::LeaveRegion
+            | Action::CountMessages { .. }
             | Action::Drain { .. }
             | Action::SettingsSummaryChanged
             | Action::SettingsReceived { .. } => {}

@@ -40,6 +40,8 @@ pub(in crate::membership) struct Link {
     reader: FrameReader,
     /// The peer has said on this link that it reads short heartbeats. After a restart it may be Redis or Valkey.
     reads_short: bool,
+    /// The same for the numbers of published messages.
+    pub reads_numbers: bool,
     /// Pings sent and answers received, on an outbound link.
     pub pings: u64,
     pub answers: u64,
@@ -97,6 +99,7 @@ impl Links {
             addresses: None,
             reader: FrameReader::default(),
             reads_short: false,
+            reads_numbers: false,
             pings: 0,
             answers: 0,
             old_answers: 0,
@@ -280,6 +283,7 @@ impl Core {
                             && let Some(link) = self.links.get_mut(id)
                         {
                             link.reads_short = header.reads_short;
+                            link.reads_numbers = header.release >= Some(bus::NUMBERS_SINCE);
                         }
                         take(self, message, bus::full_len(frame));
                     }
@@ -376,7 +380,7 @@ fn kind_of(body: &Body) -> Kind {
         Body::Vote => Kind::Vote,
         Body::Update { .. } => Kind::Update,
         Body::ManualFailover => Kind::ManualFailover,
-        Body::Roster(_) | Body::Settings(_) => Kind::Module,
+        Body::Roster(_) | Body::Settings(_) | Body::MessageCount { .. } => Kind::Module,
         Body::Other(number) => Kind::from_number(*number).unwrap_or(Kind::Module),
     }
 }

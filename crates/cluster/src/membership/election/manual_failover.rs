@@ -27,6 +27,8 @@ pub(in crate::membership) struct ManualFailover {
     paused_until: Option<Millis>,
     /// On the replica: the offset of the paused primary.
     target: Option<u64>,
+    /// On the replica: the epoch of that primary.
+    term: u64,
     /// On the replica: all data is here, or does not matter.
     ready: bool,
 }
@@ -191,6 +193,7 @@ impl Core {
             return;
         }
         self.election.manual.target = Some(offset);
+        self.election.manual.term = self.members.get(sender).map_or(0, |node| node.config_epoch);
         let line =
             format!("Received replication offset for paused master manual failover: {offset}");
         self.log(LogLevel::Warning, line);
@@ -218,6 +221,13 @@ impl Core {
         if let Some(replica) = self.election.manual.replica {
             self.send_ping(replica, Kind::Ping);
         }
+    }
+
+    /// This replica has become the primary. It has all writes only if its predecessor had paused for it.
+    pub(in crate::membership) fn note_succession(&mut self) {
+        let manual = &self.election.manual;
+        let is_complete = manual.target.is_some() && manual.ready;
+        self.election.inherited_term = is_complete.then_some(manual.term);
     }
 
     /// Ends a manual failover, whether or not it has succeeded.

@@ -39,6 +39,8 @@ pub(super) struct Elections {
     /// Epoch of the last vote given.
     last_vote_epoch: u64,
     manual: ManualFailover,
+    /// The epoch of this primary's predecessor, if that had paused for the failover.
+    inherited_term: Option<u64>,
     /// The server is shutting down or loading, and so takes no role.
     is_ending: bool,
     handover: Option<Handover>,
@@ -112,6 +114,10 @@ impl Elections {
 
     pub const fn lags_too_long(&self) -> bool {
         self.lag.is_too_long
+    }
+
+    pub const fn inherited_term(&self) -> Option<u64> {
+        self.inherited_term
     }
 
     pub const fn was_behind(&self) -> bool {

@@ -362,6 +362,7 @@ impl Core {
         self.inherit_imports();
         // Its other replicas follow, so this shard may get spare replicas of others.
         self.members.me.had_replicas = true;
+        self.note_succession();
         self.end_manual_failover();
         self.election.abandon();
         self.save_now();

@@ -270,7 +270,8 @@ impl World {
             | Action::LeaveRegion
             | Action::SettingsSummaryChanged
             | Action::SettingsReceived { .. }
-            | Action::Deliver { .. } => {}
+            | Action::Deliver { .. }
+            | Action::CountMessages { .. } => {}
         }
     }
 }
