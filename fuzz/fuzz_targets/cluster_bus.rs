@@ -74,7 +74,12 @@ fn messages() -> Vec<Vec<u8>> {
         Body::Update { owner: id(third), config_epoch: 9, slots },
         Body::VoteRequest,
         Body::ManualFailover,
-        Body::Publish { channel: b"news".to_vec(), message: vec![0; 9], sharded: true },
+        Body::Publish {
+            channel: b"news".to_vec(),
+            message: vec![0; 9],
+            sharded: true,
+            number: None,
+        },
     ];
     let frame = |body| bus::encode(&Message { header: header.clone(), body }, ExtensionSet::Larder);
     let mut frames: Vec<Vec<u8>> = bodies.into_iter().map(frame).collect();

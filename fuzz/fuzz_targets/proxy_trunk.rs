@@ -2,6 +2,7 @@
 #![no_main]
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use larder_base::address::Address;
 use larder_base::rng::Rng;
@@ -25,8 +26,8 @@ fuzz_target!(|bytes: &[u8]| {
             break;
         }
         while let Some(id) = streams.accept() {
-            drop(Opening::decode(&streams.take_opening(id)));
-            streams.stop(id, Vec::new(), piece.to_vec());
+            drop(Opening::decode(&streams.take_opening(id).0));
+            streams.stop(id, Vec::new(), &[([0; 40], piece)], piece.to_vec());
             streams.close(id);
         }
     }
@@ -34,9 +35,15 @@ fuzz_target!(|bytes: &[u8]| {
     let seed = Address::new("node", 7000);
     let settings = Settings { seeds: vec![seed.clone()], zone: String::new(), memory_max: 1000 };
     let mut proxy = Proxy::new(settings, BTreeMap::new(), Millis(0));
-    let trunk = proxy.connected(&seed, NodeId::random(&mut Rng::new(1))).expect("it is the first");
-    let directory =
-        Directory { standing: Standing::Owner, zone: String::new(), shard: None, members: vec![] };
+    let node = NodeId::random(&mut Rng::new(1));
+    let trunk = proxy.connected(&seed, node, Duration::from_millis(10)).expect("it is the first");
+    let directory = Directory {
+        standing: Standing::Owner,
+        zone: String::new(),
+        shard: None,
+        members: vec![],
+        run: Some(1),
+    };
     let mut greeting = Buffer::default();
     attach(&directory.encode(), &mut greeting);
     Frame::Directory.encode(0, &mut greeting);

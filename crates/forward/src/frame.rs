@@ -6,7 +6,7 @@ use larder_protocol::token::{self, Framer, Token};
 /// The error for a part whose deadline has passed.
 pub(crate) const TIMED_OUT: &str = "CLUSTERDOWN No node served the request within forward-timeout";
 
-/// The same in an unsharded database. Clients without cluster support wait after this code, as for a server that restarts.
+/// The same if one shard has the whole database. Clients without cluster support wait after this code, as for a server that restarts.
 pub(crate) const HOME_IS_AWAY: &str =
     "LOADING The shard of this database did not serve the request within forward-timeout";
 

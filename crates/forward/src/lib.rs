@@ -18,6 +18,8 @@ pub mod info;
 pub mod join;
 pub mod line;
 pub mod link;
+pub mod losses;
+pub mod messages;
 pub mod part;
 pub mod plan;
 mod pops;

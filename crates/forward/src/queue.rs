@@ -46,9 +46,8 @@ const BYTES_WANTED: usize = 4 << 20;
 const WINDOW_FIRST: usize = 16;
 const WINDOW_MAX: usize = 256;
 
-const ABANDONED: &str = "CLUSTERDOWN The key's owner has failed, and the connection is ending";
-const GIVEN_UP: &str =
-    "CLUSTERDOWN The write was delayed until its connection had ended, and has not run";
+const ABANDONED: &str = "The key's owner has failed, and the connection is ending";
+const GIVEN_UP: &str = "The write was delayed until its connection had ended, and has not run";
 
 /// Names one part of one pending reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,8 +99,8 @@ pub trait Network {
     /// Whether a slot has had no working owner for so long that no request should wait for one.
     fn is_hopeless(&self, slot: Slot) -> bool;
 
-    /// Whether the client's database is unsharded.
-    fn is_unsharded(&self) -> bool {
+    /// Whether one shard has all keys of the client's database, so that its outage is like that of a lone server.
+    fn has_one_shard(&self) -> bool {
         false
     }
 
@@ -478,10 +477,10 @@ impl Queue {
                 return Some(progress.timeout(network));
             }
             State::Unsent(_) if is_abandoned && progress.standing.has_lost_owner => {
-                return Some(error(ABANDONED));
+                return Some(outage(network, ABANDONED));
             }
             State::Unsent(_) if is_abandoned && self.is_given_up && progress.part.writes => {
-                return Some(error(GIVEN_UP));
+                return Some(outage(network, GIVEN_UP));
             }
             State::Unsent(_) if progress.part.pause_ms > 0 => {
                 let progress = self.progress_mut(ticket)?;
@@ -696,6 +695,12 @@ impl Place {
     }
 }
 
+/// The error for a request that has not run because its owner is away.
+fn outage(network: &dyn Network, reason: &str) -> Vec<u8> {
+    let code = if network.has_one_shard() { "LOADING" } else { "CLUSTERDOWN" };
+    error(&format!("{code} {reason}"))
+}
+
 impl Progress {
     fn is_unsent(&self) -> bool {
         matches!(self.state, State::Unsent(_))
@@ -733,7 +738,7 @@ impl Progress {
 
     /// The same for one that has found no owner in time.
     fn timeout(&self, network: &dyn Network) -> Vec<u8> {
-        match self.part.slot().is_some() && network.is_unsharded() {
+        match self.part.slot().is_some() && network.has_one_shard() {
             true => error(HOME_IS_AWAY),
             false => self.failure(),
         }

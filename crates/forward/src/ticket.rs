@@ -7,13 +7,15 @@ use larder_cluster::NodeId;
 use larder_cluster::bus::ClusterSecret;
 use larder_cluster::replication::{Offset, Position, ReplicationId};
 
+use crate::messages::Heard;
 use crate::trunk::proxied::read_id;
+use crate::trunk::scripts::Digest;
 use crate::written::Unconfirmed;
 
 /// Longer than a client waits in a proxy, with some room for the difference between two clocks.
-const VALID_MS: u64 = 15_000;
+pub(crate) const VALID_MS: u64 = 15_000;
 /// A session with longer names and scripts does not move. The ticket shares an attachment with the requests that have not run.
-const BYTES_MAX: usize = 640 << 10;
+pub const BYTES_MAX: usize = 640 << 10;
 
 /// All the state that may move.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +40,45 @@ pub struct Ticket {
     pub last_write: Option<Position>,
     /// What a WAIT has yet to confirm.
     pub unconfirmed: Unconfirmed,
+    /// The scripts whose sources travel beside the ticket. Release 0.8 ignores the fields from here on.
+    pub digests: Vec<Digest>,
+    /// Its subscriptions, if it has any.
+    pub listening: Option<Listening>,
+}
+
+/// What a subscriber takes along.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listening {
+    /// Its channels.
+    pub channels: Vec<Vec<u8>>,
+    /// Its patterns.
+    pub patterns: Vec<Vec<u8>>,
+    /// The messages that it has got.
+    pub heard: Heard,
+}
+
+impl Listening {
+    fn encode(&self, out: &mut Vec<u8>) {
+        for names in [&self.channels, &self.patterns] {
+            put_list(out, names, |out, name| put_bytes(out, name));
+        }
+        put_list(out, &Vec::from_iter(&self.heard), |out, (node, number)| {
+            out.extend_from_slice(node.as_bytes());
+            out.extend_from_slice(&number.to_be_bytes());
+        });
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Listening, Malformed> {
+        Ok(Listening {
+            channels: reader.list(name)?,
+            patterns: reader.list(name)?,
+            heard: Heard::from_iter(reader.list(|it| Ok((read_id(it)?, it.u64_be()?)))?),
+        })
+    }
+}
+
+fn name(reader: &mut Reader<'_>) -> Result<Vec<u8>, Malformed> {
+    reader.bytes().map(<[u8]>::to_vec)
 }
 
 /// Why a node does not honour a ticket.
@@ -68,6 +109,8 @@ impl Ticket {
             out.extend_from_slice(&position.offset.0.to_be_bytes());
         });
         out.push(self.unconfirmed.may_be_lost.into());
+        put_list(&mut out, &self.digests, |out, digest| out.extend_from_slice(digest));
+        self.listening.iter().for_each(|it| it.encode(&mut out));
         let tag = secret.map(|secret| secret.sign_ticket(&out));
         out.extend_from_slice(&tag.unwrap_or_default());
         (out.len() <= BYTES_MAX && (tag.is_some() || self.user.is_none())).then_some(out)
@@ -95,7 +138,6 @@ impl Ticket {
     }
 
     fn decode(mut reader: Reader<'_>) -> Result<Ticket, Malformed> {
-        let name = |reader: &mut Reader<'_>| reader.bytes().map(<[u8]>::to_vec);
         let position = |reader: &mut Reader<'_>| {
             let id = ReplicationId::parse(reader.bytes()?).ok_or(Malformed)?;
             Ok(Position { id, offset: Offset(reader.u64_be()?) })
@@ -109,6 +151,9 @@ impl Ticket {
         let (shard, nodes) = (reader.list(read_id)?.pop(), reader.list(read_id)?);
         let last_write = reader.list(position)?.pop();
         let unconfirmed = Unconfirmed { nodes, may_be_lost: reader.flag()? };
+        let digests = if reader.0.is_empty() { Vec::new() } else { reader.list(Reader::array)? };
+        let listening =
+            (!reader.0.is_empty()).then(|| Listening::decode(&mut reader)).transpose()?;
         Ok(Ticket {
             issued,
             user,
@@ -120,6 +165,8 @@ impl Ticket {
             shard,
             last_write,
             unconfirmed,
+            digests,
+            listening,
         })
     }
 }
@@ -146,6 +193,12 @@ mod tests {
                 db,
                 switches,
                 scripts: vec![name.clone(), Vec::new()],
+                digests: vec![[db; 40]],
+                listening: switches[1].then(|| Listening {
+                    channels: vec![name.clone()],
+                    patterns: Vec::new(),
+                    heard: Heard::from([(id, offset)]),
+                }),
                 names: [name, Vec::new(), b"1.0".to_vec()],
                 origin: id,
                 shard: Some(id),

@@ -11,14 +11,15 @@
 
 pub mod pings;
 pub mod proxied;
+pub mod scripts;
 pub mod served;
 #[cfg(test)]
 mod tests;
+mod window;
 
+pub use self::window::{Growth, WINDOW_BYTES, WINDOW_BYTES_MAX, Window};
 use crate::buffer::Buffer;
 
-/// How many bytes one side of a stream may send before the other side grants more.
-pub const WINDOW_BYTES: usize = 256 << 10;
 /// A trunk with this many unsent bytes takes no more data. That bounds its memory, and how long a small reply queues.
 pub const UNSENT_BYTES_MAX: usize = 256 << 10;
 /// The streams of one trunk.
@@ -30,7 +31,8 @@ pub(crate) const STREAM_KEPT_BYTES: usize = 2 << 10;
 const HEADER_BYTES: usize = 13;
 /// The kind of the bytes that belong to the next frame.
 const ATTACHMENT: u8 = 8;
-const ATTACHMENT_BYTES_MAX: usize = 4 * WINDOW_BYTES;
+/// The largest one has a ticket and a whole window of requests.
+const ATTACHMENT_BYTES_MAX: usize = WINDOW_BYTES_MAX + 4 * WINDOW_BYTES;
 
 /// The status with which a node accepts a trunk. Its streams can [stand by](crate::subscriptions).
 pub const STANDS_BY: &str = "OK STANDBY";
@@ -100,6 +102,15 @@ pub enum Frame<'b> {
     Move(Step),
     /// From a node to a proxy, with a [`proxied::Directory`].
     Directory,
+    /// From a proxy whose node has [a run](proxied::Directory::run): both know the frames that follow here. The number is the trunk's
+    /// round trip in microseconds.
+    Upgrade(usize),
+    /// The receiver of this frame may have so many bytes under way.
+    Resize(usize),
+    /// From a proxy: the client has gone, so its replies are not wanted. Its requests still run.
+    Deaf,
+    /// With the [scripts] of a stream, before its [`Step::Stop`] or its [`Frame::Open`].
+    Scripts,
 }
 
 /// The peer broke the rules of a trunk.
@@ -125,6 +136,10 @@ impl Frame<'_> {
             Frame::OffersSequence => (7, 1),
             Frame::Move(step) => (9, step as usize),
             Frame::Directory => (10, 0),
+            Frame::Upgrade(micros) => (11, micros),
+            Frame::Resize(bytes) => (12, bytes),
+            Frame::Deaf => (13, 0),
+            Frame::Scripts => (14, 0),
         };
         put_header(stream, kind, number, out);
         if let Frame::Data(bytes) = self {
@@ -209,6 +224,10 @@ impl Decoder {
                 9 if number == 3 => Frame::Move(Step::Confirm),
                 9 if number == 4 => Frame::Move(Step::Done),
                 10 => Frame::Directory,
+                11 => Frame::Upgrade(number as usize),
+                12 => Frame::Resize(number as usize),
+                13 => Frame::Deaf,
+                14 => Frame::Scripts,
                 _ => return Err(TrunkError("a frame is of an unknown kind")),
             };
             return Ok(Some((stream, frame)));
@@ -233,69 +252,5 @@ impl Decoder {
         let header = *self.partial.first_chunk()?;
         self.partial.clear();
         Some(header)
-    }
-}
-
-/// The flow control of both directions of a stream, as one side sees it.
-#[derive(Debug, Default)]
-pub struct Window {
-    /// Bytes that were sent, and that the peer has not granted again.
-    sent: usize,
-    /// Bytes that were received, and that this side has not granted again.
-    received: usize,
-}
-
-impl Window {
-    /// Whether the peer takes more bytes.
-    pub fn has_credit(&self) -> bool {
-        self.sent < WINDOW_BYTES
-    }
-
-    /// How many bytes it takes.
-    pub fn credit(&self) -> usize {
-        WINDOW_BYTES - self.sent
-    }
-
-    /// Sends as many of `bytes` as the peer takes, and returns their number.
-    #[inline]
-    pub fn send(&mut self, stream: StreamId, bytes: &[u8], out: &mut Buffer) -> usize {
-        let bytes = bytes.get(..WINDOW_BYTES - self.sent).unwrap_or(bytes);
-        if !bytes.is_empty() {
-            self.sent += bytes.len();
-            Frame::Data(bytes).encode(stream, out);
-        }
-        bytes.len()
-    }
-
-    /// Takes a [`Frame::Credit`].
-    ///
-    /// # Errors
-    /// The peer grants more than was sent.
-    pub fn add_credit(&mut self, bytes: usize) -> Result<(), TrunkError> {
-        self.sent = self.sent.checked_sub(bytes).ok_or(TrunkError("it grants too much"))?;
-        Ok(())
-    }
-
-    /// Counts a [`Frame::Data`].
-    ///
-    /// # Errors
-    /// The peer sends more than it was granted.
-    #[inline]
-    pub fn receive(&mut self, bytes: usize) -> Result<(), TrunkError> {
-        self.received += bytes;
-        if self.received > WINDOW_BYTES { Err(TrunkError("it sends too much")) } else { Ok(()) }
-    }
-
-    /// Whether credit is worth a frame, if `unread` of the received bytes are still held. A peer without credit is always due
-    /// some once all its bytes are read.
-    #[inline]
-    pub fn is_due(&self, unread: usize) -> bool {
-        self.received.saturating_sub(unread) >= WINDOW_BYTES / 2
-    }
-
-    /// Grants all received bytes again but the `unread` ones.
-    pub fn grant(&mut self, stream: StreamId, unread: usize, out: &mut Buffer) {
-        Frame::Credit(self.received - unread).encode(stream, out);
-        self.received = unread;
     }
 }

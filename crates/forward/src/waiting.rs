@@ -44,6 +44,11 @@ impl Timeout {
         Timeout { at, is_in_seconds: false, millis, is_relative: false }
     }
 
+    /// Changes the words of a request that has already waited for so many milliseconds.
+    pub fn spend(&self, words: &mut [Vec<u8>], spent: i64) {
+        self.shorten(words, self.millis.unwrap_or(0).saturating_sub(spent));
+    }
+
     /// Changes the words of a request so that it waits for `left` milliseconds. It always gets one more look at its keys.
     pub fn shorten(&self, words: &mut [Vec<u8>], left: i64) {
         let left = left.max(1);

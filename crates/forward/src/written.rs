@@ -1,45 +1,18 @@
 //! Whether WAIT can vouch for the writes of a forwarding client. A lone server that loses writes also loses its connections. Here
 //! the connection outlives a primary, and the successor would count the replicas of a history that may lack those writes.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
-
+use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_cluster::replication::Offset;
 use larder_commands::{Args, CommandError};
 
 use crate::frame::{elements, integer};
+use crate::losses::{Doubt, Losses};
 
 const LOST: CommandError = CommandError::text(
     "UNCERTAIN A primary was replaced or disconnected after this connection had written to it, so those writes may be lost. \
      Check or repeat them, and then wait again",
 );
-
-/// The moments at which primaries may have lost writes, as one node has seen them. Its workers share it.
-#[derive(Default)]
-pub struct Losses {
-    count: AtomicU64,
-    /// The count after each node's last one.
-    last: Mutex<BTreeMap<NodeId, u64>>,
-}
-
-impl Losses {
-    /// A node has lost its slots, or may have restarted.
-    pub fn note(&self, node: NodeId) {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        last.insert(node, self.count.fetch_add(1, Ordering::AcqRel) + 1);
-    }
-
-    /// The present moment.
-    pub fn now(&self) -> u64 {
-        self.count.load(Ordering::Acquire)
-    }
-
-    fn has_one_since(&self, node: NodeId, moment: u64) -> bool {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).get(&node) > Some(&moment)
-    }
-}
 
 /// The writes of one client that no replica has confirmed. `own` is where this node's journal ended after the client's last write here.
 #[derive(Default)]
@@ -50,11 +23,11 @@ pub struct Written {
     began: u64,
     /// The value of `own` up to which nothing is open.
     settled: Offset,
-    doubt: Doubt,
+    /// This node and a moment before it lost its slots, if the client had open writes here then.
+    demotion: Option<(NodeId, u64)>,
+    loss: Loss,
     /// The replicas that the running WAIT asks for.
     wanted: Option<i64>,
-    /// The doubt also concerns writes from before this node's last term as a primary.
-    has_older_doubt: bool,
 }
 
 /// The same for a client that moves to another node.
@@ -67,7 +40,7 @@ pub struct Unconfirmed {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Doubt {
+enum Loss {
     #[default]
     None,
     Unreported,
@@ -76,35 +49,43 @@ enum Doubt {
 }
 
 impl Written {
-    /// What a client takes along that leaves the node `me`. The next node decides whether a demotion has lost the writes here.
-    pub fn export(
-        &self,
-        own: Offset,
-        (me, is_owner): (NodeId, bool),
-        losses: &Losses,
-    ) -> Unconfirmed {
-        let is_in_doubt = match self.doubt {
-            Doubt::None => false,
-            Doubt::Unreported => is_owner || self.has_older_doubt || own == self.settled,
-            Doubt::Reported => own == self.settled,
-        };
-        let here = (own != self.settled).then_some(me);
-        Unconfirmed {
-            nodes: self.nodes.iter().map(|(node, _)| *node).chain(here).collect(),
-            may_be_lost: is_in_doubt
-                || self.nodes.iter().any(|(node, since)| losses.has_one_since(*node, *since)),
+    /// What a client takes along that leaves the node `me`.
+    pub fn export(&self, own: Offset, me: NodeId, losses: &Losses, now: Millis) -> Unconfirmed {
+        let mut open = Unconfirmed { nodes: Vec::new(), may_be_lost: self.has_loss(own) };
+        for (node, since) in self.nodes.iter().chain(&self.demotion) {
+            match losses.holders(*node, *since, now) {
+                Ok(holders) => open.nodes.extend(holders),
+                // The ticket names the last of these writes, so the next primary can tell.
+                Err(_) if self.demotion == Some((*node, *since)) && own == self.settled => {
+                    open.nodes.push(me);
+                }
+                Err(_) => open.may_be_lost = true,
+            }
         }
+        open.nodes.extend((own != self.settled).then_some(me));
+        open.nodes.sort_unstable();
+        open.nodes.dedup();
+        open
     }
 
-    /// The state of a client that has come with writes on these other nodes, and with writes here after `settled`.
-    pub fn import(others: Unconfirmed, settled: Offset, losses: &Losses) -> Written {
-        Written {
-            nodes: others.nodes.into_iter().map(|node| (node, losses.now())).collect(),
-            settled,
-            doubt: if others.may_be_lost { Doubt::Unreported } else { Doubt::None },
-            has_older_doubt: others.may_be_lost,
-            ..Written::default()
-        }
+    /// The state of a client that has come with writes on these other nodes, and with writes here after `settled`. `is_primary` tells
+    /// this node's view of a member that has not failed.
+    pub fn import(
+        others: Unconfirmed,
+        settled: Offset,
+        losses: &Losses,
+        is_primary: impl Fn(NodeId) -> Option<bool>,
+    ) -> Written {
+        // The former node may have heard of a failover before this one, or after it.
+        let since = |node| match is_primary(node) {
+            Some(true) => Some(losses.now()),
+            Some(false) => losses.before_demotion(node).or(Some(losses.now())),
+            None => losses.before_demotion(node),
+        };
+        let nodes: Vec<_> = others.nodes.iter().filter_map(|it| Some((*it, since(*it)?))).collect();
+        let is_lost = others.may_be_lost || nodes.len() < others.nodes.len();
+        let loss = if is_lost { Loss::Unreported } else { Loss::None };
+        Written { nodes, settled, loss, ..Written::default() }
     }
 
     /// The client forwards a request while no other is under way.
@@ -114,42 +95,61 @@ impl Written {
 
     /// A node has answered a forwarded write.
     pub fn note_write(&mut self, node: NodeId) {
-        if self.doubt == Doubt::Reported {
-            self.doubt = Doubt::None;
-        }
+        self.forget_report();
         if self.nodes.iter().all(|(other, _)| *other != node) {
             self.nodes.push((node, self.began));
         }
     }
 
-    /// This node has lost its slots.
-    pub fn note_demotion(&mut self, own: Offset) {
-        if own != self.settled {
-            self.has_older_doubt |= self.doubt == Doubt::Unreported;
-            self.doubt = Doubt::Unreported;
+    /// This node, `me`, has lost its slots after that moment.
+    pub fn note_demotion(&mut self, own: Offset, me: NodeId, moment: u64) {
+        if std::mem::replace(&mut self.settled, own) != own {
+            self.forget_report();
+            // The oldest one is enough, because its writes have come back here or are lost.
+            let earlier = self.demotion.replace((me, moment));
+            self.nodes.extend(earlier.filter(|_| self.nodes.iter().all(|(node, _)| *node != me)));
         }
+    }
+
+    fn forget_report(&mut self) {
+        if self.loss == Loss::Reported {
+            self.loss = Loss::None;
+        }
+    }
+
+    fn has_loss(&self, own: Offset) -> bool {
+        match self.loss {
+            Loss::None => false,
+            Loss::Unreported => true,
+            Loss::Reported => own == self.settled,
+        }
+    }
+
+    fn doubts<'w>(&'w self, losses: &'w Losses, now: Millis) -> impl Iterator<Item = Doubt> + 'w {
+        let places = self.nodes.iter().chain(&self.demotion);
+        places.filter_map(move |(node, since)| losses.holders(*node, *since, now).err())
+    }
+
+    /// Whether a new primary is about to say if it has the client's writes. [`Written::check`] would not wait for that.
+    pub fn is_undecided(&self, losses: &Losses, now: Millis) -> bool {
+        self.doubts(losses, now).any(|doubt| doubt == Doubt::Undecided)
     }
 
     /// Checks that a primary can still vouch for all writes.
     ///
     /// # Errors
     /// The reply to WAIT.
-    pub fn check(&mut self, own: Offset, losses: &Losses) -> Result<(), CommandError> {
-        let is_lost = match self.doubt {
-            Doubt::None => false,
-            Doubt::Unreported => true,
-            Doubt::Reported => own == self.settled,
-        };
-        if is_lost || self.nodes.iter().any(|(node, since)| losses.has_one_since(*node, *since)) {
+    pub fn check(&mut self, own: Offset, losses: &Losses, now: Millis) -> Result<(), CommandError> {
+        if self.has_loss(own) || self.doubts(losses, now).next().is_some() {
             *self = Written {
                 settled: own,
-                doubt: Doubt::Reported,
+                loss: Loss::Reported,
                 began: self.began,
                 ..Written::default()
             };
             return Err(LOST);
         }
-        self.doubt = Doubt::None;
+        self.loss = Loss::None;
         Ok(())
     }
 
@@ -168,6 +168,7 @@ impl Written {
         let replicas = integer(reply).or_else(|| integer(elements(reply)?.last()?));
         if self.wanted.take().is_some_and(|wanted| replicas >= Some(wanted.max(1))) {
             self.nodes.clear();
+            self.demotion = None;
             self.settled = own;
         }
     }

@@ -359,6 +359,18 @@ impl Stream {
         }
     }
 
+    /// Lets the kernel queue only so many bytes beyond those in flight. A connection that carries several streams can then still
+    /// choose their order. Only Linux does this.
+    pub fn limit_unsent(&self, bytes: usize) {
+        #[cfg(target_os = "linux")]
+        if let (PeerAddr::Tcp(_), Ok(bytes)) = (&self.peer, u32::try_from(bytes)) {
+            // Without it, small replies only wait longer.
+            let _ = socket2::SockRef::from(&self.fd).set_tcp_notsent_lowat(bytes);
+        }
+        #[cfg(not(target_os = "linux"))]
+        let _ = bytes;
+    }
+
     /// The peer.
     pub fn peer(&self) -> &PeerAddr {
         &self.peer

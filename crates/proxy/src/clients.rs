@@ -4,7 +4,8 @@ use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_forward::buffer::Buffer;
 use larder_forward::trunk::proxied::{Opening, Remains, Standing};
-use larder_forward::trunk::{Frame, Step, StreamId, TrunkError, Window, attach};
+use larder_forward::trunk::scripts::Sources;
+use larder_forward::trunk::{Frame, Step, StreamId, TrunkError, WINDOW_BYTES, Window, attach};
 
 use crate::trunks::{Direct, Trunk};
 use crate::{Action, ClientId, Proxy, TrunkId};
@@ -13,14 +14,17 @@ use crate::{Action, ClientId, Proxy, TrunkId};
 const KEPT_BYTES: usize = 512;
 /// A shorter piece of a reply shares a system call with those of other clients.
 const DIRECT_BYTES_MIN: usize = 16 << 10;
-/// A client that hangs up after waiting so long for a reply has timed out, and may have sent newer values since.
-const TIMEOUT_MS_MIN: i64 = 150;
+/// A client that hangs up after waiting so long for a reply has timed out, and may have sent newer values since. An earlier end
+/// may only say that no further request follows.
+const TIMEOUT_MS_MIN: i64 = 50;
 /// A client whose stream has ended is closed when it has read nothing for so long.
 const LINGER_MS_MAX: i64 = 30_000;
 
 pub(crate) struct Client {
     /// Its ticket is set only between two streams.
     pub opening: Opening,
+    /// The scripts that its ticket names.
+    sources: Sources,
     pub place: Place,
     /// Replies that its socket has not taken.
     output: Buffer,
@@ -33,7 +37,7 @@ pub(crate) struct Client {
     /// It was not read, for lack of room.
     is_starved: bool,
     /// When it last sent something, unless a reply has come since.
-    unanswered_since: Option<Millis>,
+    pub unanswered_since: Option<Millis>,
     /// When its output last began or shrank.
     progress_at: Millis,
 }
@@ -66,11 +70,11 @@ pub(crate) struct Stream {
 
 impl Client {
     fn held_bytes(&self) -> usize {
-        self.output.bytes().len() + self.returned.bytes().len() + self.opening.ticket.len()
+        self.output.bytes().len() + self.returned.bytes().len() + self.luggage_bytes()
     }
 
-    pub fn has_requests(&self) -> bool {
-        self.unanswered_since.is_some() || !self.returned.bytes().is_empty()
+    fn luggage_bytes(&self) -> usize {
+        self.opening.ticket.len() + self.sources.own_bytes
     }
 }
 
@@ -82,6 +86,7 @@ impl Proxy {
         let port = port.unwrap_or(u16::from_be_bytes([high, low]).max(1));
         let client = Client {
             opening: Opening { is_reader, port, ticket: Vec::new() },
+            sources: Sources::default(),
             place: Place::Waiting { since: self.now, home: None },
             output: Buffer::default(),
             returned: Buffer::default(),
@@ -98,7 +103,7 @@ impl Proxy {
 
     /// Sends a frame on the client's stream, if it has one.
     #[inline]
-    fn frame_on(&mut self, id: ClientId, frame: Frame<'_>) {
+    pub(crate) fn frame_on(&mut self, id: ClientId, frame: Frame<'_>) {
         if let Some(Client { place: Place::On(stream), .. }) = self.clients.get(&id)
             && let Some(trunk) = self.trunks.get_mut(&stream.trunk)
         {
@@ -112,12 +117,16 @@ impl Proxy {
         let Some(client) = self.clients.get_mut(&id).filter(|it| !it.has_ended) else { return 0 };
         let room = match &client.place {
             Place::On(stream) if !stream.is_stopped && client.returned.bytes().is_empty() => {
-                match self.trunks.get_mut(&stream.trunk).filter(|trunk| trunk.is_full()) {
+                match self
+                    .trunks
+                    .get_mut(&stream.trunk)
+                    .filter(|it| !it.has_room_for(&stream.window))
+                {
                     Some(trunk) => {
                         trunk.starved.insert(id);
                         0
                     }
-                    None => stream.window.credit(),
+                    None => stream.window.credit().min(WINDOW_BYTES),
                 }
             }
             Place::On(_) | Place::Waiting { .. } | Place::Closing => 0,
@@ -176,6 +185,8 @@ impl Proxy {
             self.held_bytes -= sent;
         }
         if !client.returned.bytes().is_empty() {
+            // No credit may follow that would call this again.
+            trunk.starved.extend(stream.window.has_credit().then_some(id));
             return;
         }
         if client.has_ended && !std::mem::replace(&mut stream.has_sent_end, true) {
@@ -205,7 +216,8 @@ impl Proxy {
             Place::On(stream) if stream.window.is_due(unread) && !stream.is_stopped => {
                 if let Some(trunk) = self.trunks.get_mut(&stream.trunk) {
                     let out = trunk.output(stream.trunk, &mut self.unflushed);
-                    stream.window.grant(stream.id, unread, out);
+                    let read = stream.window.grant(stream.id, unread, out);
+                    self.review_window(id, read);
                 }
             }
             Place::Closing if unread == 0 => self.close(id),
@@ -213,10 +225,40 @@ impl Proxy {
         }
     }
 
+    /// Widens the window of a client that has read so many bytes, if it was limited by that.
+    fn review_window(&mut self, id: ClientId, read: usize) {
+        let Some(Client { place: Place::On(stream), is_deaf: false, .. }) = self.clients.get(&id)
+        else {
+            return;
+        };
+        let Some(Trunk { growth: Some(growth), streams, output, .. }) =
+            self.trunks.get_mut(&stream.trunk)
+        else {
+            return;
+        };
+        let unread_of =
+            |stream| Some(self.clients.get(streams.get(&stream)?)?.output.bytes().len());
+        if let Some(size) = growth.note_read((stream.id, read), self.now, unread_of, output)
+            && let Some(Client { place: Place::On(stream), .. }) = self.clients.get_mut(&id)
+        {
+            stream.window.note_resized(size);
+        }
+    }
+
     /// The client cannot read any more. Its requests still run, as they do on a server.
     pub fn note_deaf(&mut self, id: ClientId) {
         self.clients.entry(id).and_modify(|client| client.is_deaf = true);
+        self.report_deafness(id);
         self.note_written(id, self.output(id).len());
+    }
+
+    fn report_deafness(&mut self, id: ClientId) {
+        if let Some(Client { place: Place::On(stream), is_deaf: true, .. }) = self.clients.get(&id)
+            && !stream.is_stopped
+            && self.trunks.get(&stream.trunk).is_some_and(|it| it.growth.is_some())
+        {
+            self.frame_on(id, Frame::Deaf);
+        }
     }
 
     #[inline]
@@ -281,6 +323,21 @@ impl Proxy {
         Ok(())
     }
 
+    pub(crate) fn take_size(&mut self, id: ClientId, bytes: usize) {
+        if let Some(Client { place: Place::On(stream), .. }) = self.clients.get_mut(&id) {
+            stream.window.resize(bytes);
+        }
+        self.feed(id);
+    }
+
+    /// A node is about to stop a stream whose session has these scripts.
+    pub(crate) fn take_scripts(&mut self, id: ClientId, sources: Sources) {
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        let bytes = sources.own_bytes;
+        self.held_bytes -= std::mem::replace(&mut client.sources, sources).own_bytes;
+        self.hold(bytes);
+    }
+
     /// Gives a waiting client a stream.
     pub(crate) fn open(&mut self, id: ClientId, trunk_id: TrunkId) {
         let stream_id = self.next_id();
@@ -288,11 +345,17 @@ impl Proxy {
         else {
             return;
         };
+        self.held_bytes -= client.luggage_bytes();
+        let sources = std::mem::take(&mut client.sources).scripts;
+        if trunk.growth.is_some() {
+            let scripts: Vec<_> = sources.iter().map(|(digest, it)| (*digest, &**it)).collect();
+            trunk.sent_scripts.send(stream_id, &scripts, &mut trunk.output);
+        }
         let out = trunk.output(trunk_id, &mut self.unflushed);
         attach(&client.opening.encode(), out);
         Frame::Open.encode(stream_id, out);
         trunk.streams.insert(stream_id, id);
-        self.held_bytes -= std::mem::take(&mut client.opening.ticket).len();
+        client.opening.ticket = Vec::new();
         client.place = Place::On(Stream {
             trunk: trunk_id,
             id: stream_id,
@@ -303,6 +366,7 @@ impl Proxy {
             is_stopped: false,
             has_sent_end: false,
         });
+        self.report_deafness(id);
         self.feed(id);
     }
 

@@ -7,6 +7,7 @@
 mod clients;
 mod nodes;
 mod placement;
+mod silence;
 #[cfg(test)]
 mod simulation;
 mod trunks;
@@ -16,6 +17,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use larder_base::address::Address;
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
+pub use larder_forward::trunk::UNSENT_BYTES_MAX;
 use rustc_hash::FxBuildHasher;
 
 use self::clients::Client;
@@ -83,6 +85,8 @@ pub struct Proxy {
     held_bytes: usize,
     /// Until then, clients move from the fuller primaries to a new one.
     spreads_until: Millis,
+    /// Since when no node can take a client.
+    outage_since: Option<Millis>,
     is_draining: bool,
     now: Millis,
 }
@@ -101,6 +105,7 @@ impl Proxy {
             last_id: 0,
             held_bytes: 0,
             spreads_until: now,
+            outage_since: Some(now),
             is_draining: false,
             now,
         }
@@ -115,6 +120,7 @@ impl Proxy {
     pub fn tick(&mut self) {
         self.review_trunks();
         self.dial();
+        self.review_outage();
         self.place_waiting();
         self.review_places();
         self.review_clients();

@@ -30,7 +30,8 @@ struct Target {
     is_seed: bool,
     /// The node that was last found or announced there.
     node: Option<NodeId>,
-    is_dialing: bool,
+    /// When the running dial began.
+    dialed_at: Option<Millis>,
     next_attempt: Option<Millis>,
     failure: Option<Failure>,
 }
@@ -52,7 +53,8 @@ impl Nodes {
 
     fn follow_members(&mut self) {
         let is_member = |address: &Address| self.members.values().any(|it| it == address);
-        self.targets.retain(|address, it| it.is_seed || it.is_dialing || is_member(address));
+        self.targets
+            .retain(|address, it| it.is_seed || it.dialed_at.is_some() || is_member(address));
         for (id, address) in &self.members {
             self.targets.entry(address.clone()).or_default().node = Some(*id);
         }
@@ -61,7 +63,7 @@ impl Nodes {
     /// A dial has ended, and has found this node.
     pub fn note_answer(&mut self, address: &Address, node: NodeId) {
         if let Some(target) = self.targets.get_mut(address) {
-            (target.is_dialing, target.node) = (false, Some(node));
+            (target.dialed_at, target.node) = (None, Some(node));
         }
     }
 }
@@ -69,8 +71,9 @@ impl Nodes {
 impl Proxy {
     /// A dial has failed.
     pub fn failed(&mut self, address: &Address, failure: Failure) {
-        if let Failure::Unreachable(_) = failure {
-            self.give_up_silent_trunk(address);
+        let dialed_at = self.nodes.targets.get(address).and_then(|it| it.dialed_at);
+        if let (Failure::Unreachable(_), Some(dialed_at)) = (&failure, dialed_at) {
+            self.note_unreachable(address, dialed_at);
         }
         let Some(target) = self.nodes.targets.get_mut(address) else { return };
         let (Failure::Unreachable(text) | Failure::Passing(text) | Failure::Refused(text)) =
@@ -81,7 +84,7 @@ impl Proxy {
         let is_refused = matches!(failure, Failure::Refused(_));
         let pause = if is_refused { RETRY_AFTER_REFUSAL_MS } else { RETRY_MS };
         target.next_attempt = Some(self.now.saturating_add(pause));
-        (target.is_dialing, target.failure) = (false, Some(failure));
+        (target.dialed_at, target.failure) = (None, Some(failure));
     }
 
     /// Whether the proxy has never had a node, and all that it knows refuse it.
@@ -90,16 +93,16 @@ impl Proxy {
         !self.nodes.has_served && self.nodes.targets.values().all(refuses)
     }
 
-    /// Dials the nodes without a trunk. A silent trunk's node is dialled too, because only a new connection tells a busy node
-    /// from a cut link.
+    /// Dials the nodes without a trunk that answers. A new connection gets through long before TCP revives a silent one.
     pub(crate) fn dial(&mut self) {
         let now = self.now;
         for (address, target) in &mut self.nodes.targets {
-            let trunk = self.trunks.values().find(|it| Some(it.node) == target.node);
-            let is_wanted = trunk.is_none_or(|it| it.is_silent(now) && it.address == *address);
-            if is_wanted && !target.is_dialing && target.next_attempt.is_none_or(|at| at <= now) {
-                (target.is_dialing, target.next_attempt) =
-                    (true, Some(now.saturating_add(RETRY_MS)));
+            let mut trunks = self.trunks.values().filter(|it| Some(it.node) == target.node);
+            let is_due =
+                target.dialed_at.is_none() && target.next_attempt.is_none_or(|at| at <= now);
+            if is_due && trunks.all(|it| it.is_silent(now)) {
+                target.dialed_at = Some(now);
+                target.next_attempt = Some(now.saturating_add(RETRY_MS));
                 self.actions.push_back(Action::Dial(address.clone()));
             }
         }
@@ -108,7 +111,8 @@ impl Proxy {
     /// Whether the first directory from an address shows the proxy's own cluster. A machine may have been given to another one.
     /// A cluster that was rebuilt has no known node, so a seed is trusted while no other node answers.
     pub(crate) fn admits(&mut self, address: &Address, directory: &Directory) -> bool {
-        let is_alone = self.trunks.values().all(|it| it.directory.is_none());
+        let is_alone =
+            self.trunks.values().all(|it| it.directory.is_none() || it.is_silent(self.now));
         let is_known = directory.members.iter().any(|it| self.nodes.members.contains_key(&it.id));
         let target = self.nodes.targets.get_mut(address);
         let Some(target) = target.filter(|it| is_known || it.is_seed && is_alone) else {

@@ -10,10 +10,9 @@ use crate::clients::{Client, Place, Stream};
 use crate::trunks::Trunk;
 use crate::{Action, ClientId, Proxy, TrunkId};
 
-/// A client waits so long for a node. A ticket is valid for longer.
+/// New clients wait for a node during so much of an outage, which is longer than a failover. A moving client waits so long in any
+/// case, and its ticket is valid for longer.
 const WAIT_MS_MAX: i64 = 6000;
-const NO_NODE: &[u8] =
-    b"-CLUSTERDOWN The proxy reaches no node of the cluster. Its log says why\r\n";
 /// The news of a demotion and of the promotion arrive on different trunks.
 const SETTLED_MS: i64 = 100;
 /// A stream that could not move is asked again after this time.
@@ -21,8 +20,17 @@ const ASK_AGAIN_MS: i64 = 2000;
 /// The clients are balanced for so long after a primary has appeared. Otherwise they keep their IDs.
 const SPREAD_MS: i64 = 5000;
 
-/// How well a node suits a client. The best comes first.
-type Rank = (Standing, bool);
+/// How well a trunk suits a client. The best comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    standing: Standing,
+    is_remote: bool,
+    is_spare: bool,
+}
+
+impl Rank {
+    const PRIMARY: Rank = Rank { standing: Standing::Owner, is_remote: false, is_spare: false };
+}
 
 impl Proxy {
     /// `None` if the trunk must get no stream.
@@ -32,11 +40,17 @@ impl Proxy {
             return None;
         }
         let is_remote = !self.settings.zone.is_empty() && directory.zone != self.settings.zone;
-        Some(match directory.standing {
+        let (standing, is_remote) = match directory.standing {
             Standing::Owner | Standing::Copy if is_reader => (Standing::Copy, is_remote),
             Standing::Copy => (Standing::Relay, false),
             standing => (standing, false),
-        })
+        };
+        Some(Rank { standing, is_remote, is_spare: self.is_spare(trunk) })
+    }
+
+    pub(crate) fn review_outage(&mut self) {
+        let has_node = self.choose(false, None).is_some();
+        self.outage_since = self.outage_since.or(Some(self.now)).filter(|_| !has_node);
     }
 
     fn choose(&self, is_reader: bool, home: Option<NodeId>) -> Option<(Rank, TrunkId)> {
@@ -59,16 +73,14 @@ impl Proxy {
         let has_room = |(_, trunk): &(Rank, TrunkId)| {
             client.opening.ticket.is_empty() || !self.trunks.get(trunk).is_some_and(Trunk::is_full)
         };
+        let outage_since = self.outage_since.filter(|_| client.opening.ticket.is_empty());
+        let since = outage_since.map_or(*since, |outage| outage.min(*since));
         match self.choose(client.opening.is_reader, *home).filter(has_room) {
             _ if self.is_draining => self.end_stream(id),
             Some((_, trunk)) => self.open(id, trunk),
-            None if self.now.since(*since) < WAIT_MS_MAX => self.waiting.push_back(id),
-            None => {
-                if client.has_requests() {
-                    self.add_output(id, NO_NODE);
-                }
-                self.end_stream(id);
-            }
+            None if self.now.since(since) < WAIT_MS_MAX => self.waiting.push_back(id),
+            // Job queues take most errors for fatal, but connect again when their server has gone.
+            None => self.end_stream(id),
         }
     }
 
@@ -103,8 +115,9 @@ impl Proxy {
                 if !(self.is_draining || is_worse || is_leaving && best.is_some()) {
                     continue;
                 }
-                // Listeners learn of a failover by the end of their connection.
-                let has_successor = best.is_some_and(|(standing, _)| standing == Standing::Owner);
+                // A listener that may have missed something learns of that by the end of its connection.
+                let has_successor = best.is_some_and(|best| best.standing == Standing::Owner)
+                    && trunk.standing() != Some(Standing::Owner);
                 wishes.extend(self.askable(trunk, is_reader).map(|(id, stream)| {
                     let insists = self.is_draining || stream.began_on_owner && has_successor;
                     (id, if insists { Step::Insist } else { Step::Ask })
@@ -119,7 +132,7 @@ impl Proxy {
 
     /// Moves clients away from the primaries that have clearly more than their share.
     fn spread(&mut self) {
-        let is_primary = |it: &&Trunk| self.rank(it, false) == Some((Standing::Owner, false));
+        let is_primary = |it: &&Trunk| self.rank(it, false) == Some(Rank::PRIMARY);
         let primaries: Vec<&Trunk> = self.trunks.values().filter(is_primary).collect();
         let total: usize = primaries.iter().map(|it| it.streams.len()).sum();
         let share = total.div_ceil(primaries.len().max(1));

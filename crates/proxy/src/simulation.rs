@@ -2,6 +2,7 @@
 //! Bytes travel one at a time, so a stop or a break can fall after each of them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use larder_base::address::Address;
 use larder_base::rng::Rng;
@@ -20,7 +21,16 @@ struct Node {
     standing: Standing,
     is_reachable: bool,
     is_failed: bool,
-    trunk: Option<(TrunkId, Streams)>,
+    /// It counts its starts.
+    run: u64,
+    trunks: BTreeMap<TrunkId, Served>,
+}
+
+#[derive(Default)]
+struct Served {
+    streams: Streams,
+    /// TCP has not recovered from a cut yet.
+    is_stalled: bool,
     /// For each stream, what was read and has not run, and the replies that were not taken.
     sessions: BTreeMap<StreamId, (Vec<u8>, Vec<u8>)>,
     /// It stops its streams as soon as their replies are sent.
@@ -45,6 +55,7 @@ struct World {
     returns_too_much: bool,
     /// The most bytes that travel at once.
     step: usize,
+    round_trip: Duration,
     now: Millis,
 }
 
@@ -60,9 +71,8 @@ impl World {
             standing: *standing,
             is_reachable: true,
             is_failed: false,
-            trunk: None,
-            sessions: BTreeMap::new(),
-            asked: Vec::new(),
+            run: 0,
+            trunks: BTreeMap::new(),
         };
         let settings =
             Settings { seeds: vec![address(0)], zone: "zone1".into(), memory_max: 1 << 20 };
@@ -73,6 +83,7 @@ impl World {
             ran: Vec::new(),
             returns_too_much: false,
             step: usize::MAX,
+            round_trip: Duration::ZERO,
             now: Millis(0),
         };
         world.wait(1000);
@@ -117,7 +128,12 @@ impl World {
             }
         }
         while self.proxy.next_unflushed().is_some() {}
-        (0..self.nodes.len()).fold(is_busy, |is_busy, node| self.serve(node) | is_busy)
+        for node in 0..self.nodes.len() {
+            for trunk in Vec::from_iter(self.nodes[node].trunks.keys().copied()) {
+                is_busy |= self.serve(node, trunk);
+            }
+        }
+        is_busy
     }
 
     fn carry_out(&mut self, action: Action) {
@@ -128,21 +144,11 @@ impl World {
                 let node = &mut self.nodes[node];
                 if !node.is_reachable || node.standing == Standing::Leaving {
                     self.proxy.failed(&dialed, Failure::Unreachable("no answer".into()));
-                } else if let Some(id) = self.proxy.connected(&dialed, node.id) {
-                    let mut streams = Streams::default();
-                    streams.serve_proxy();
-                    node.trunk = Some((id, streams));
+                } else if let Some(id) = self.proxy.connected(&dialed, node.id, self.round_trip) {
+                    node.trunks.entry(id).or_default().streams.serve_proxy();
                 }
             }
-            Action::HangUp(id) => {
-                for node in self
-                    .nodes
-                    .iter_mut()
-                    .filter(|it| it.trunk.as_ref().is_some_and(|it| it.0 == id))
-                {
-                    (node.trunk, node.sessions) = (None, BTreeMap::new());
-                }
-            }
+            Action::HangUp(id) => self.nodes.iter_mut().for_each(|it| drop(it.trunks.remove(&id))),
             _ => {}
         }
     }
@@ -159,23 +165,29 @@ impl World {
             zone: format!("zone{own}"),
             shard: None,
             members,
+            run: Some(self.nodes[own].run),
         }
     }
 
-    fn serve(&mut self, number: usize) -> bool {
+    fn serve(&mut self, number: usize, trunk: TrunkId) -> bool {
         let directory = self.directory(number).encode();
-        let Node {
-            trunk: Some((id, streams)), is_reachable: true, sessions, asked, standing, ..
-        } = &mut self.nodes[number]
+        let Node { trunks, is_reachable: true, standing, .. } = &mut self.nodes[number] else {
+            return false;
+        };
+        let Some(Served { streams, is_stalled: false, sessions, asked }) = trunks.get_mut(&trunk)
         else {
             return false;
         };
+        let id = &trunk;
         streams.announce(directory);
         let upward = self.proxy.unsent(*id).len().min(self.step);
+        if upward > 0 {
+            streams.note_arrival(self.now);
+        }
         streams.receive(&self.proxy.unsent(*id)[..upward]).unwrap();
         self.proxy.note_sent(*id, upward);
         while let Some(stream) = streams.accept() {
-            let ticket = Opening::decode(&streams.take_opening(stream)).unwrap().ticket;
+            let ticket = Opening::decode(&streams.take_opening(stream).0).unwrap().ticket;
             assert!(ticket.is_empty() || ticket == SESSION);
             streams.watch(stream, stream);
             sessions.insert(stream, Default::default());
@@ -202,7 +214,12 @@ impl World {
                 output.is_empty() && (asked.contains(stream) || *standing == Standing::Leaving);
             if stops {
                 last.retain(|_| self.returns_too_much);
-                streams.stop(*stream, SESSION.to_vec(), [last, std::mem::take(input)].concat());
+                streams.stop(
+                    *stream,
+                    SESSION.to_vec(),
+                    &[],
+                    [last, std::mem::take(input)].concat(),
+                );
                 streams.close(*stream);
             }
             !stops
@@ -212,6 +229,28 @@ impl World {
         streams.note_sent(downward);
         let has_input = sessions.keys().any(|stream| streams.has_input(*stream));
         upward + downward > 0 || has_input || sessions.values().any(|it| it.0.contains(&b'\n'))
+    }
+
+    fn streams_on(&self, node: usize) -> usize {
+        self.nodes[node].trunks.values().map(|it| it.sessions.len()).sum()
+    }
+
+    /// Cuts the links to these nodes for so long. Their trunks stay silent afterwards, until [`World::revive`].
+    fn cut(&mut self, nodes: &[usize], ms: i64) {
+        for node in nodes {
+            self.nodes[*node].is_reachable = false;
+            self.nodes[*node].trunks.values_mut().for_each(|it| it.is_stalled = true);
+        }
+        self.wait(ms);
+        self.nodes.iter_mut().for_each(|it| it.is_reachable = true);
+    }
+
+    fn revive(&mut self) {
+        self.nodes
+            .iter_mut()
+            .flat_map(|it| it.trunks.values_mut())
+            .for_each(|it| it.is_stalled = false);
+        self.wait(1000);
     }
 
     /// The node that runs a new request of a client.
@@ -266,7 +305,7 @@ fn a_stop_after_any_byte_runs_every_request_once_and_closes_nobody() {
     let checked = outcomes.map(|(world, result)| {
         assert_eq!(result, Ok(()));
         assert!(
-            world.applications.values().all(|it| !it.is_closed) && world.nodes[0].trunk.is_none()
+            world.applications.values().all(|it| !it.is_closed) && world.nodes[0].trunks.is_empty()
         );
     });
     assert!(checked.count() > 300);
@@ -289,7 +328,7 @@ fn a_break_after_any_byte_of_a_move_repeats_no_request() {
         (0..before).for_each(|_| _ = world.turn());
         leave(&mut world);
         (0..within).for_each(|_| _ = world.turn());
-        if let Some((id, _)) = world.nodes[0].trunk.take() {
+        if let Some((id, _)) = world.nodes[0].trunks.pop_first() {
             world.proxy.lose(id, "reset");
         }
         world.step = usize::MAX;
@@ -309,17 +348,54 @@ fn writers_follow_the_primary_and_readers_stay_in_their_zone() {
 }
 
 #[test]
-fn a_cut_link_closes_its_clients_and_new_ones_move_back_after_the_repair() {
+fn a_cut_machine_keeps_its_clients_and_serves_new_ones_before_tcp_has_recovered() {
+    for seconds in 1..=25 {
+        let mut world = World::new(&[Standing::Owner, Standing::Copy, Standing::Copy]);
+        let [old, busy] = [(); 2].map(|()| world.connect(false, b""));
+        world.wait(TICK_MS);
+        world.cut(&[0, 1, 2], seconds * 500);
+        world.applications.get_mut(&busy).unwrap().unsent.extend_from_slice(b"b1\n");
+        world.cut(&[0, 1, 2], seconds * 500);
+        world.wait(1000);
+        let new = world.connect(false, b"");
+        assert_eq!(world.node_of(new), Some(0), "after {seconds} s");
+        world.wait(seconds * 1000);
+        world.revive();
+        assert_eq!(world.applications[&busy].received, b"b1\n");
+        assert_eq!([old, busy, new].map(|it| world.node_of(it)), [Some(0); 3]);
+        assert!(world.nodes.iter().all(|it| it.trunks.len() == 1), "a second trunk has stayed");
+    }
+}
+
+#[test]
+fn a_silent_trunk_ends_with_a_restart_of_its_node_or_after_a_minute() {
+    for (run, ms) in [(1, 1000), (0, 60_000)] {
+        let mut world = World::new(&[Standing::Owner]);
+        let client = world.connect(false, b"");
+        world.cut(&[0], 3000);
+        assert!(!world.applications[&client].is_closed);
+        world.nodes[0].run = run;
+        world.wait(ms);
+        assert!(world.applications[&client].is_closed);
+    }
+}
+
+#[test]
+fn a_cut_link_closes_only_the_clients_that_go_on_asking_and_new_ones_move_back() {
     let mut world = World::new(&[Standing::Owner, Standing::Copy]);
-    let first = world.connect(false, b"");
+    let [waiting, asking] = [(); 2].map(|()| world.connect(false, b""));
+    world.wait(TICK_MS);
     world.nodes[0].is_reachable = false;
     world.wait(2000);
-    assert!(world.applications[&first].is_closed);
-    let second = world.connect(false, b"");
-    assert_eq!(world.node_of(second), Some(1));
+    assert_eq!(world.node_of(asking), None);
+    world.wait(TICK_MS);
+    assert_eq!([waiting, asking].map(|it| world.applications[&it].is_closed), [false, true]);
+    let new = world.connect(false, b"");
+    assert_eq!(world.node_of(new), Some(1));
     world.nodes[0].is_reachable = true;
     world.wait(1500);
-    assert_eq!(world.node_of(second), Some(0));
+    assert_eq!(world.ran.len(), 1, "the closed client's request has run late");
+    assert_eq!([waiting, new].map(|it| world.node_of(it)), [Some(0); 2]);
 }
 
 #[test]
@@ -332,16 +408,51 @@ fn a_node_that_the_cluster_has_given_up_loses_its_clients_at_once() {
 }
 
 #[test]
-fn without_a_node_a_request_waits_for_a_bounded_time() {
+fn new_clients_wait_only_at_the_beginning_of_an_outage_and_get_no_error() {
     let mut world = World::new(&[Standing::Owner]);
     world.nodes[0].standing = Standing::Leaving;
     world.wait(500);
-    let client = world.connect(false, b"a1\n");
+    let first = world.connect(false, b"a1\n");
     world.wait(5000);
-    assert!(!world.applications[&client].is_closed);
-    world.wait(1500);
-    assert!(world.applications[&client].received.starts_with(b"-CLUSTERDOWN"));
-    assert!(world.applications[&client].is_closed && world.ran.is_empty());
+    let second = world.connect(false, b"b1\n");
+    assert!(!world.applications[&first].is_closed);
+    world.wait(1000);
+    let third = world.connect(false, b"c1\n");
+    while world.turn() {}
+    for client in [first, second, third].map(|it| &world.applications[&it]) {
+        assert!(client.is_closed && client.received.is_empty());
+    }
+    world.nodes[0].standing = Standing::Owner;
+    world.wait(1000);
+    let fourth = world.connect(false, b"");
+    assert_eq!(world.node_of(fourth), Some(0));
+}
+
+#[test]
+fn wide_windows_carry_every_byte_through_a_move() {
+    let mut world = World::new(&[Standing::Leaving, Standing::Copy]);
+    world.round_trip = Duration::from_millis(50);
+    world.proxy.settings.memory_max = 256 << 20;
+    world.nodes[0].standing = Standing::Owner;
+    world.wait(1000);
+    let script = [&[b'a'; 4000][..], b"\n"].concat().repeat(2000);
+    let scripts = [(world.connect(false, &script), script)];
+    (0..600).for_each(|_| _ = world.turn());
+    leave(&mut world);
+    world.wait(1000);
+    assert_eq!(world.check(&scripts), Ok(()));
+    assert!(world.applications.values().all(|it| !it.is_closed));
+}
+
+#[test]
+fn nothing_more_is_fetched_for_a_client_that_has_left() {
+    let mut world = World::new(&[Standing::Owner]);
+    let client = world.connect(false, b"");
+    world.proxy.note_deaf(client);
+    assert_eq!(world.node_of(client), Some(0));
+    let served = world.nodes[0].trunks.values_mut().next().unwrap();
+    let stream = *served.sessions.keys().next().unwrap();
+    assert_eq!(served.streams.write(stream, b"reply"), None);
 }
 
 #[test]
@@ -351,7 +462,7 @@ fn a_new_primary_gets_its_share_of_the_clients() {
     (0..40).for_each(|_| _ = world.connect(false, b""));
     world.nodes[1].standing = Standing::Owner;
     world.wait(1000);
-    assert_eq!([0, 1].map(|node| world.nodes[node].sessions.len()), [20, 20]);
+    assert_eq!([0, 1].map(|node| world.streams_on(node)), [20, 20]);
 }
 
 #[test]
@@ -375,10 +486,10 @@ fn random_bytes_from_a_node_cause_no_panic() {
     for seed in 0..2000 {
         let (mut rng, mut world) = (Rng::new(seed), World::new(&[Standing::Owner]));
         let client = world.connect(false, b"a1\n");
-        let trunk = world.nodes[0].trunk.as_ref().unwrap().0;
+        let trunk = *world.nodes[0].trunks.keys().next().unwrap();
         for _ in 0..20 {
             let mut frame = (client + rng.below(3)).to_le_bytes().to_vec();
-            frame.extend([rng.below(11), rng.below(5), 0, 0, 0].map(|it| it.to_le_bytes()[0]));
+            frame.extend([rng.below(15), rng.below(5), 0, 0, 0].map(|it| it.to_le_bytes()[0]));
             world.proxy.receive(trunk, &frame, &mut |_, _| 0);
         }
         world.proxy.close(client);

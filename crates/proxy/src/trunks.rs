@@ -1,22 +1,24 @@
-//! The proxy's end of its trunks: their frames, their pings, and their end.
+//! The proxy's end of its trunks: their frames and their end.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use larder_base::address::Address;
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_forward::buffer::Buffer;
 use larder_forward::trunk::proxied::{Directory, Remains, Standing};
-use larder_forward::trunk::{Decoder, Frame, Step, TrunkError, UNSENT_BYTES_MAX, WINDOW_BYTES};
+use larder_forward::trunk::{
+    Decoder, Frame, Growth, Step, TrunkError, UNSENT_BYTES_MAX, WINDOW_BYTES, Window, scripts,
+};
 
-use crate::{Action, ByNumber, ClientId, Proxy, TICK_MS, TrunkId};
+use crate::silence::Liveness;
+use crate::{Action, ByNumber, ClientId, Proxy, TrunkId};
 
-/// A node doubts the requests that end a silence of a second, which costs a round trip.
-const PING_MS: i64 = 500 - TICK_MS / 2;
-/// A trunk that owes an answer for so long gets no new streams.
-const SILENT_MS: i64 = 1000;
-/// A node that accepts connections and that its cluster has not given up may be in a long command, such as SAVE.
-const BUSY_MS_MAX: i64 = 60_000;
+/// A node gets a further trunk for each silence that the earlier ones have not recovered from.
+const TRUNKS_PER_NODE_MAX: usize = 8;
+/// The windows of one trunk may grow by this share of the clients' memory.
+const GROWTH_DIVISOR: usize = 4;
 /// One client's window must leave room for the others.
 const DATA_BYTES_MAX: usize = 4 * UNSENT_BYTES_MAX;
 /// Only a node that asks for answers without reading them gets this far.
@@ -37,18 +39,19 @@ pub(crate) struct Trunk {
     /// Clients that wait for room in the output.
     pub starved: BTreeSet<ClientId>,
     decoder: Decoder,
-    output: Buffer,
+    pub output: Buffer,
     is_unflushed: bool,
-    pinged_at: Millis,
-    /// When the first ping was sent after which nothing has arrived.
-    owed_since: Option<Millis>,
-    /// When its node answered a new connection during that silence.
-    bypassed_at: Option<Millis>,
+    pub liveness: Liveness,
+    round_trip: Duration,
+    /// `None` unless its node knows the frames from [`Frame::Upgrade`] on.
+    pub growth: Option<Growth>,
+    pub sent_scripts: scripts::Sent,
+    received_scripts: scripts::Received,
 }
 
 impl Trunk {
     pub fn is_silent(&self, now: Millis) -> bool {
-        self.owed_since.is_some_and(|since| now.since(since) >= SILENT_MS)
+        self.liveness.is_silent(now)
     }
 
     pub fn standing(&self) -> Option<Standing> {
@@ -57,6 +60,12 @@ impl Trunk {
 
     pub fn is_full(&self) -> bool {
         self.output.bytes().len() >= DATA_BYTES_MAX
+    }
+
+    /// Whether it takes requests from a stream with this window. One that has grown waits behind the others.
+    #[inline]
+    pub fn has_room_for(&self, window: &Window) -> bool {
+        self.output.bytes().len() < if window.is_bulk() { UNSENT_BYTES_MAX } else { DATA_BYTES_MAX }
     }
 
     /// The buffer for further frames. The trunk, whose number is `id`, is entered in `unflushed`.
@@ -71,10 +80,16 @@ impl Trunk {
 
 impl Proxy {
     /// A dial has found this node. Returns the number of the new trunk, or `None` if the connection is not needed.
-    pub fn connected(&mut self, address: &Address, node: NodeId) -> Option<TrunkId> {
+    pub fn connected(
+        &mut self,
+        address: &Address,
+        node: NodeId,
+        round_trip: Duration,
+    ) -> Option<TrunkId> {
         self.nodes.note_answer(address, node);
-        if let Some(trunk) = self.trunks.values_mut().find(|it| it.node == node) {
-            trunk.bypassed_at = trunk.bypassed_at.or(trunk.is_silent(self.now).then_some(self.now));
+        let mut others = self.trunks.values().filter(|it| it.node == node);
+        if others.clone().count() >= TRUNKS_PER_NODE_MAX || others.any(|it| !it.is_silent(self.now))
+        {
             return None;
         }
         let mut trunk = Trunk {
@@ -87,9 +102,11 @@ impl Proxy {
             decoder: Decoder::default(),
             output: Buffer::default(),
             is_unflushed: false,
-            pinged_at: self.now,
-            owed_since: Some(self.now),
-            bypassed_at: None,
+            liveness: Liveness::new(self.now),
+            round_trip,
+            growth: None,
+            sent_scripts: scripts::Sent::default(),
+            received_scripts: scripts::Received::default(),
         };
         let id = self.next_id();
         Frame::AnswersPings.encode(0, trunk.output(id, &mut self.unflushed));
@@ -132,14 +149,21 @@ impl Proxy {
         mut bytes: &[u8],
         direct: Direct<'_>,
     ) -> Result<(), TrunkError> {
+        self.trunks.entry(id).and_modify(|trunk| trunk.liveness.note_arrival(self.now));
         while let Some(trunk) = self.trunks.get_mut(&id) {
-            (trunk.owed_since, trunk.bypassed_at) = (None, None);
             let Some((stream, frame)) = trunk.decoder.next(&mut bytes)? else { break };
             // Frames may cross the one with which this side closed the stream.
             match (frame, trunk.streams.get(&stream).copied()) {
                 (Frame::Data(bytes), Some(client)) => self.take_reply(client, bytes, direct)?,
                 (Frame::Credit(bytes), Some(client)) => self.take_credit(client, bytes)?,
+                (Frame::Resize(bytes), Some(client)) => self.take_size(client, bytes),
                 (Frame::Close, Some(client)) => self.end_stream(client),
+                (Frame::Scripts, client) => {
+                    let sources = trunk.received_scripts.take(&trunk.decoder.take_attachment())?;
+                    if let Some(client) = client {
+                        self.take_scripts(client, sources);
+                    }
+                }
                 (Frame::Move(Step::Stop), Some(client)) => self.confirm_stop(client),
                 (Frame::Move(Step::Done), client) => {
                     let attachment = trunk.decoder.take_attachment();
@@ -158,7 +182,14 @@ impl Proxy {
                         .map_err(|_| TrunkError("its list of nodes is malformed"))?;
                     self.take_directory(id, directory);
                 }
-                (Frame::Pong | Frame::Data(_) | Frame::Credit(_) | Frame::Close, _)
+                (
+                    Frame::Pong
+                    | Frame::Data(_)
+                    | Frame::Credit(_)
+                    | Frame::Resize(_)
+                    | Frame::Close,
+                    _,
+                )
                 | (Frame::Move(Step::Stop), None) => {}
                 _ => return Err(TrunkError("a frame is out of place")),
             }
@@ -175,71 +206,34 @@ impl Proxy {
             return self.hang_up(id);
         }
         let Some(trunk) = self.trunks.get_mut(&id) else { return };
+        let (node, run) = (trunk.node, directory.run);
+        if run.is_some() && trunk.growth.is_none() {
+            let micros = trunk.round_trip.min(Duration::from_secs(1)).as_micros();
+            let micros = usize::try_from(micros).unwrap_or(0);
+            trunk.growth = Some(Growth::new(micros, self.settings.memory_max / GROWTH_DIVISOR));
+            Frame::Upgrade(micros).encode(0, trunk.output(id, &mut self.unflushed));
+        }
         trunk.directory = Some(directory);
         if before != Some(standing) {
             trunk.changed_at = self.now;
             self.note_standing(&address, standing);
         }
+        self.drop_earlier_runs(node, run);
         self.review_members();
         self.drop_failed_nodes();
         self.dial();
+        self.review_outage();
         self.place_waiting();
         if standing == Standing::Leaving {
             self.review_places();
         }
     }
 
-    /// Whether the cluster has given a node up. Its own word counts for more while it has the majority, because the others may
-    /// not have heard of its return.
-    pub(crate) fn is_declared_failed(&self, trunk: &Trunk) -> bool {
-        let is_witness = |it: &Trunk| {
-            !it.is_silent(self.now) && it.standing().is_some_and(|it| it < Standing::Doubtful)
+    /// Closes a trunk without streams that is not needed. A node that leaves waits for this.
+    pub(crate) fn release_if_unused(&mut self, id: TrunkId) {
+        let is_unused = |it: &Trunk| {
+            it.streams.is_empty() && (it.standing() == Some(Standing::Leaving) || self.is_spare(it))
         };
-        let views = self.trunks.values().filter(|it| is_witness(it)).flat_map(|it| &it.directory);
-        !is_witness(trunk)
-            && views.flat_map(|it| &it.members).any(|it| it.id == trunk.node && it.is_failed)
-    }
-
-    fn drop_failed_nodes(&mut self) {
-        let is_lost = |it: &Trunk| !it.streams.is_empty() && self.is_declared_failed(it);
-        let lost: Vec<TrunkId> =
-            self.trunks.iter().filter(|it| is_lost(it.1)).map(|it| *it.0).collect();
-        lost.into_iter().for_each(|id| self.lose(id, "the cluster has declared it failed"));
-    }
-
-    pub(crate) fn review_trunks(&mut self) {
-        self.drop_failed_nodes();
-        let now = self.now;
-        for id in self.trunks.keys().copied().collect::<Vec<_>>() {
-            let Some(trunk) = self.trunks.get_mut(&id) else { continue };
-            let has_lasted =
-                |since: Option<Millis>, ms| since.is_some_and(|at| now.since(at) >= ms);
-            if has_lasted(trunk.owed_since, BUSY_MS_MAX)
-                || has_lasted(trunk.bypassed_at, 2 * SILENT_MS)
-            {
-                self.lose(id, "it does not answer");
-                continue;
-            }
-            if now.since(trunk.pinged_at) >= PING_MS {
-                (trunk.pinged_at, trunk.owed_since) = (now, trunk.owed_since.or(Some(now)));
-                Frame::Ping.encode(0, trunk.output(id, &mut self.unflushed));
-            }
-            self.release_if_unused(id);
-        }
-    }
-
-    /// No new connection reaches this address.
-    pub(crate) fn give_up_silent_trunk(&mut self, address: &Address) {
-        let is_cut = |it: &Trunk| it.address == *address && it.is_silent(self.now);
-        if let Some((id, _)) = self.trunks.iter().find(|it| is_cut(it.1)) {
-            self.lose(*id, "it cannot be reached");
-        }
-    }
-
-    /// A node that leaves waits for this.
-    fn release_if_unused(&mut self, id: TrunkId) {
-        let is_unused =
-            |it: &Trunk| it.standing() == Some(Standing::Leaving) && it.streams.is_empty();
         if self.trunks.get(&id).is_some_and(is_unused) {
             self.hang_up(id);
         }

@@ -115,6 +115,12 @@ impl ScriptDigest {
         Some(ScriptDigest(digest))
     }
 
+    /// The digits, as an array.
+    #[must_use]
+    pub fn digits(&self) -> [u8; 40] {
+        self.0
+    }
+
     /// The digits.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use larder_admin::Address;
 use larder_cluster::NodeId;
 use larder_net::{Stream, TlsConfig};
-use larder_proxy::Failure;
+use larder_proxy::{Failure, UNSENT_BYTES_MAX};
 use larder_remote::{Access, Cause, Connection, Error};
 
 use super::NODES_FILE;
@@ -24,6 +24,13 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum Source {
     Folder(PathBuf),
     Named { seeds: Vec<Address>, access: Access, login: Box<Login> },
+}
+
+/// A connection that a node has accepted as a trunk.
+pub struct Opened {
+    pub stream: Stream,
+    pub node: NodeId,
+    pub round_trip: Duration,
 }
 
 pub struct Dialer {
@@ -106,21 +113,27 @@ fn parse<'w>(words: impl Iterator<Item = &'w str>) -> Result<Vec<Endpoint>, Stri
 }
 
 impl Dialer {
-    /// The socket of a new trunk, and its node.
-    pub fn dial(&self, address: &Address) -> Result<(Stream, NodeId), Failure> {
+    pub fn dial(&self, address: &Address) -> Result<Opened, Failure> {
         let access = self.source.access().map_err(Failure::Refused)?;
+        let began = Instant::now();
         let mut connection = Connection::connect(address, CONNECT_TIMEOUT)
             .map_err(|error| Failure::Unreachable(format!("{}.", Cause::from(error))))?;
+        let connecting = began.elapsed();
         connection.set_timeout(REPLY_TIMEOUT);
         let explain = |error: Error| self.explain(&error, &access);
         let mut connection =
             Connection::begin(Ok(connection), address, &access).map_err(explain)?;
+        let asked = Instant::now();
         match connection.text(&["CLIENT", "PROXY", &self.name]) {
             Ok(reply) => {
                 match reply.strip_prefix("OK ").and_then(|id| NodeId::parse(id.as_bytes())) {
                     Some(node) => {
                         self.has_connected.store(true, Ordering::Relaxed);
-                        Ok((connection.into_stream(), node))
+                        // The first includes a look-up of the name, and the second the node's work.
+                        let round_trip = connecting.min(asked.elapsed());
+                        let stream = connection.into_stream();
+                        stream.limit_unsent(UNSENT_BYTES_MAX);
+                        Ok(Opened { stream, node, round_trip })
                     }
                     None => Err(Failure::Refused("it is no node of Larder.".to_owned())),
                 }
@@ -144,7 +157,7 @@ impl Dialer {
         if reply.contains("cluster support disabled") {
             Failure::Refused("it is a single server, and the proxy needs a cluster. Connect your applications to it directly.".to_owned())
         } else if reply.contains("unknown subcommand") {
-            Failure::Refused("it runs Larder 0.7, Redis or Valkey, and the proxy needs Larder 0.8 or later. Upgrade the node.".to_owned())
+            Failure::Refused("it runs Redis or Valkey, and the proxy needs Larder.".to_owned())
         } else if error.has_code("NOPERM") {
             Failure::Refused(format!("{text} The proxy's user needs the rule +client|proxy."))
         } else if error.is_login()

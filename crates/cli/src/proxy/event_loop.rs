@@ -18,7 +18,7 @@ use larder_proxy::{Action, ByNumber, ClientId, Failure, Proxy, Settings, TICK_MS
 use larder_server::system::clock::uptime_ms;
 use larder_server::system::log::{notice, warning};
 
-use super::dialing::Dialer;
+use super::dialing::{Dialer, Opened};
 use super::known_nodes::KnownNodes;
 
 /// The tokens of trunks and of entrances start here. Those of clients are their numbers.
@@ -54,7 +54,7 @@ struct Socket {
     is_paused: bool,
 }
 
-type Dialed = (Address, Result<(Stream, NodeId), Failure>);
+type Dialed = (Address, Result<Opened, Failure>);
 
 pub struct EventLoop {
     proxy: Proxy,
@@ -216,14 +216,14 @@ impl EventLoop {
         let mut results = Vec::new();
         self.dialed.drain(&mut results);
         for (address, result) in results {
-            let (stream, node) = match result {
+            let Opened { stream, node, round_trip } = match result {
                 Ok(found) => found,
                 Err(failure) => {
                     self.proxy.failed(&address, failure);
                     continue;
                 }
             };
-            let Some(id) = self.proxy.connected(&address, node) else { continue };
+            let Some(id) = self.proxy.connected(&address, node, round_trip) else { continue };
             match Socket::watch(&self.reactor, stream, TRUNKS + id, Interest::Read) {
                 Ok(socket) => drop(self.trunks.insert(id, socket)),
                 Err(error) => self.proxy.lose(id, &error.to_string()),

@@ -50,7 +50,7 @@ impl Pings {
     }
 
     /// Whether the requests that arrive now may have been given up long ago.
-    pub(super) fn may_be_stale(&self) -> bool {
+    pub fn may_be_stale(&self) -> bool {
         !self.is_answered(self.awaited)
     }
 
@@ -62,6 +62,21 @@ impl Pings {
     /// Whether something has arrived lately. A proxy pings twice a second.
     pub fn is_heard(&self, now: Millis) -> bool {
         self.heard.is_some_and(|heard| now.since(heard) < 2 * SILENCE_MS_MIN)
+    }
+
+    /// When something last arrived.
+    pub(super) fn heard(&self) -> Option<Millis> {
+        self.heard
+    }
+
+    /// Whether nothing has arrived for longer than a proxy's pings leave.
+    pub fn is_quiet(&self, now: Millis) -> bool {
+        self.heard.is_none_or(|heard| now.since(heard) >= SILENCE_MS_MIN)
+    }
+
+    /// Whether all pings are answered, so that the other end is there, and has said which of its clients have left.
+    pub fn are_answered(&self) -> bool {
+        self.answered == self.sent
     }
 
     /// Whether it should have answered by now.

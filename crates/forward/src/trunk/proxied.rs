@@ -59,6 +59,8 @@ pub struct Directory {
     pub shard: Option<NodeId>,
     /// All nodes, itself included.
     pub members: Vec<Member>,
+    /// A number that is new after each start of that node. Release 0.8 sends none, and must get no [upgrade](super::Frame::Upgrade).
+    pub run: Option<u64>,
 }
 
 /// One node of a [`Directory`].
@@ -119,6 +121,7 @@ impl Directory {
             out.extend_from_slice(&member.address.port.to_be_bytes());
             put_varint(out, member.is_failed.into());
         });
+        out.extend(self.run.into_iter().flat_map(u64::to_be_bytes));
         out
     }
 
@@ -141,6 +144,7 @@ impl Directory {
                     is_failed: reader.flag()?,
                 })
             })?,
+            run: reader.u64_be().ok(),
         })
     }
 }
@@ -175,7 +179,7 @@ mod tests {
             let id = NodeId::random(&mut Rng::new(seed));
             let members = vec![Member { id, address: Address::new(&text, port), is_failed: true }];
             let directory =
-                Directory { standing: Standing::Doubtful, zone: text, shard: Some(id), members };
+                Directory { standing: Standing::Doubtful, zone: text, shard: Some(id), members, run: Some(seed) };
             let mut encoded = directory.encode();
             prop_assert_eq!(Directory::decode(&encoded), Ok(directory));
             *place.get_mut(&mut encoded) = byte;

@@ -9,6 +9,7 @@ use rustc_hash::FxBuildHasher;
 
 use self::stopping::{OfProxy, Stopped};
 use super::pings::Pings;
+use super::scripts::Sources;
 use super::{
     Decoder, Frame, STREAMS_MAX, Step, StreamId, TRUNK_KEPT_BYTES, TrunkError, UNSENT_BYTES_MAX,
     Unblock, Window,
@@ -61,7 +62,11 @@ struct Stream {
     is_stalled: bool,
     /// It is in [`Streams::withheld`].
     is_withheld: bool,
-    opening: Vec<u8>,
+    /// The proxy has said that its client has timed out.
+    has_given_up: bool,
+    /// The proxy wants no more replies.
+    is_deaf: bool,
+    opening: Option<Box<(Vec<u8>, Sources)>>,
     wish: Option<Step>,
     /// See [`Streams::pause`].
     is_paused: bool,
@@ -151,6 +156,8 @@ impl Streams {
                 Frame::AnswersPings if self.proxy.is_some() => self.take_greeting(),
                 Frame::AnswersPings => Frame::OffersSequence.encode(id, &mut self.output),
                 Frame::Move(Step::Confirm) => self.take_confirmation(id)?,
+                Frame::Upgrade(round_trip_us) => self.take_upgrade(round_trip_us)?,
+                Frame::Scripts => self.take_scripts()?,
                 _ => self.take(id, frame)?,
             }
         }
@@ -165,7 +172,9 @@ impl Streams {
         if self.count() >= 2 * STREAMS_MAX || self.streams.contains_key(&id) {
             return Err(TrunkError("it opens too many streams, or one twice"));
         }
-        let opening = self.decoder.take_attachment();
+        let attachment = self.decoder.take_attachment();
+        let opening =
+            self.proxy.as_mut().map(|it| Box::new((attachment, std::mem::take(&mut it.sources))));
         self.streams.insert(id, Stream { opening, ..Stream::default() });
         self.opened.push_back(id);
         Ok(())
@@ -186,7 +195,9 @@ impl Streams {
                 stream.is_cancelled = true;
                 Frame::Close.encode(id, &mut self.output);
             }
-            Frame::GivenUp => {}
+            Frame::GivenUp => stream.has_given_up = true,
+            Frame::Resize(bytes) if self.proxy.is_some() => stream.window.resize(bytes),
+            Frame::Deaf if self.proxy.is_some() => stream.is_deaf = true,
             Frame::Credit(bytes) => stream.window.add_credit(bytes)?,
             Frame::End => stream.has_ended = true,
             Frame::Close if stream.stopped.is_some() => {
@@ -201,6 +212,10 @@ impl Streams {
             Frame::Open
             | Frame::Move(_)
             | Frame::Directory
+            | Frame::Upgrade(_)
+            | Frame::Resize(_)
+            | Frame::Deaf
+            | Frame::Scripts
             | Frame::Ping
             | Frame::Pong
             | Frame::AnswersPings
@@ -240,12 +255,17 @@ impl Streams {
                 token,
                 has_input: stream.has_input(),
                 has_ended: stream.has_ended && !stream.is_withheld,
-                has_room: stream.window.has_credit() && !stream.is_stalled,
+                has_room: stream.window.has_credit() && !stream.is_stalled || stream.is_deaf,
                 is_cancelled: stream.is_cancelled,
                 unblock: stream.unblock.take(),
                 wish: stream.wish.take(),
             });
         }
+    }
+
+    /// The tokens of the watched streams.
+    pub fn tokens(&self) -> Vec<u64> {
+        self.streams.values().filter_map(|stream| stream.token).collect()
     }
 
     /// Whether bytes of a stream wait to be read.
@@ -267,15 +287,16 @@ impl Streams {
         stream.input.consume(count, INPUT_KEPT_BYTES);
         let unread = stream.input.bytes().len();
         if stream.window.is_due(unread) {
-            stream.window.grant(id, unread, &mut self.output);
+            let read = stream.window.grant(id, unread, &mut self.output);
+            self.review_window(id, read);
         }
         Some(count)
     }
 
-    /// Sends as many of `bytes` as the stream and the trunk take, and returns their number; `None` if the stream is cancelled.
+    /// Sends as many of `bytes` as the stream and the trunk take, and returns their number; `None` if nobody reads the stream.
     pub fn write(&mut self, id: StreamId, bytes: &[u8]) -> Option<usize> {
         let is_full = self.is_full();
-        let stream = self.streams.get_mut(&id).filter(|stream| !stream.is_cancelled)?;
+        let stream = self.streams.get_mut(&id).filter(|it| !it.is_cancelled && !it.is_deaf)?;
         let credit = stream.window.credit();
         // A proxy passes each piece on.
         let is_long = bytes.len() > credit.max(LONG_BYTES_MIN) && self.proxy.is_none();
@@ -289,6 +310,10 @@ impl Streams {
             return Some(0);
         }
         let count = stream.window.send(id, bytes, &mut self.output);
+        if count < bytes.len() && stream.window.has_credit() {
+            // A wide window is filled in turns with the other streams.
+            self.stalled.extend((!std::mem::replace(&mut stream.is_stalled, true)).then_some(id));
+        }
         if begins {
             self.unfinished.push(id);
         } else if !is_long && let Some(at) = self.unfinished.iter().position(|it| *it == id) {
