@@ -47,7 +47,7 @@ pub use self::requests::Taken;
 use self::view::{Known, View};
 use crate::client::connection::{Client, Connection};
 use crate::client::session::PortRole;
-use crate::dispatch::forwarding::check_written;
+use crate::dispatch::forwarding::{awaits_successor, check_written};
 use crate::node::client_slots::{self, WorkerState};
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::{Address, Message};
@@ -318,6 +318,12 @@ impl Forwarder {
             given_up += connection.replies.advance(&mut network, turn.now);
             while let Some(id) = connection.replies.take_abandoned() {
                 self.links.remove(id);
+            }
+            if session.replication.written.waits()
+                && awaits_successor(turn.server, &session.replication, turn.now)
+            {
+                self.timed.insert(token);
+                break;
             }
             let deadline = self.view.deadline(turn.now);
             let write = &mut |reply: &[u8], out: &mut Vec<u8>| {

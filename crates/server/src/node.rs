@@ -20,6 +20,7 @@ pub mod listening;
 pub mod long_work;
 pub mod memcached;
 pub mod memory;
+mod messages;
 pub mod reclaiming;
 mod scheduling;
 pub mod script_flags;
@@ -92,6 +93,8 @@ pub struct Node {
     pub scripts: AllScripts,
     /// The subscribers of other nodes. Its lock is a leaf.
     pub census: RwLock<larder_forward::census::Census>,
+    /// The cluster's latest messages. It is locked before the subscriptions and the mailboxes.
+    pub messages: Mutex<larder_forward::messages::History>,
     /// A proxy has connected, so this node has forwarding clients even without a port for them.
     pub has_met_proxy: AtomicBool,
     /// The bound on the memory that snapshots add.
@@ -192,6 +195,9 @@ impl Node {
             functions: FunctionRegistry::default(),
             scripts: AllScripts::default(),
             census: RwLock::default(),
+            messages: Mutex::new(larder_forward::messages::History::new(
+                crate::system::clock::now(),
+            )),
             has_met_proxy: AtomicBool::new(false),
             budget: Budget::default(),
             long_work: long_work::LongWork::default(),

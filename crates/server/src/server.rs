@@ -17,6 +17,7 @@ pub mod leaving;
 pub mod liveness;
 pub mod masks;
 mod memory_accounts;
+mod moving_subscribers;
 pub mod password_file;
 pub mod protected_mode;
 mod proxies;

@@ -33,6 +33,7 @@ mod reporting;
 mod serving;
 mod shares;
 mod short_paths;
+mod silent_trunks;
 #[cfg(test)]
 mod simulation_tests;
 mod stand_in;
@@ -422,7 +423,7 @@ impl Worker {
     fn sleep_time(&mut self, next_tick: Instant) -> Duration {
         let wake = self.sweeper.again.map_or(next_tick, |again| again.min(next_tick));
         let left = wake.saturating_duration_since(Instant::now());
-        left.min(self.until_deadline()).min(self.forwarder.rest())
+        left.min(self.until_deadline()).min(self.forwarder.rest()).min(self.proxied.rest())
     }
 
     /// Whether the next turn has something to do without an event.
@@ -477,10 +478,20 @@ impl Worker {
     /// Does what others have written. After everything was read that runs next: who has seen the reply of a change
     /// elsewhere must find its invalidation before the reply to what he sent then.
     fn take_messages(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        let mut inbox = std::mem::take(&mut self.inbox);
+        self.fill_inbox();
+        self.empty_inbox(state);
+    }
+
+    #[inline]
+    fn fill_inbox(&mut self) {
+        self.proxied.has_new_mail = true;
         if let Some(own) = self.server.node.workers.get(self.number) {
-            own.mailbox.drain(&mut inbox);
+            own.mailbox.drain(&mut self.inbox);
         }
+    }
+
+    fn empty_inbox(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
+        let mut inbox = std::mem::take(&mut self.inbox);
         for mail in inbox.drain(..) {
             match mail.token().filter(|token| self.long.absent(*token).is_some()) {
                 Some(token) => self.keep_for_absent(token, mail),
@@ -536,13 +547,18 @@ impl Worker {
     }
 
     /// Serves a client that was not made by this worker's listener.
-    fn add_admitted(&mut self, state: &mut MutexGuard<'_, WorkerState>, client: Box<Client>) {
+    fn add_admitted(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        client: Box<Client>,
+    ) -> u64 {
         if !client.connection.is_node_stream() {
             state.stats.connections += 1;
             self.server.reports.note_arrived(self.number);
         }
         let token = state.add_client(client);
         self.take_over(state, token);
+        token
     }
 
     /// The reply of a command that had waited has come.

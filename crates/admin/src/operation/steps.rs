@@ -435,6 +435,7 @@ pub(super) fn forget(session: &mut Session, ids: &[NodeId]) -> Result<(), Failur
             conditions::in_sync(survey, ids, |node| node.primary().is_some_and(is_served))
         })
     })?;
+    release_proxies(session, ids);
     let survey = session.survey();
     let silent_hosts = dead_links::silent_hosts(survey, ids);
     let staying = survey.layout.nodes.iter().filter(|node| !ids.contains(&node.id));
@@ -454,6 +455,28 @@ pub(super) fn forget(session: &mut Session, ids: &[NodeId]) -> Result<(), Failur
     }
     dead_links::close(session, &silent_hosts);
     Ok(())
+}
+
+/// Lets proxies move their clients away from these nodes. Only a member can hand a session over.
+fn release_proxies(session: &mut Session, ids: &[NodeId]) {
+    /// A client in a transaction, or one that tracks keys, keeps its proxy there.
+    const WAIT_MAX: Duration = Duration::from_secs(3);
+    let has_proxies = |info: &Info| info.number("proxy_trunks") > Some(0);
+    let survey = session.survey();
+    let leaving = survey.layout.nodes.iter().filter(|node| ids.contains(&node.id));
+    let used = leaving.filter(|node| survey.info(node.id).is_some_and(has_proxies));
+    let nodes: Vec<Address> = used.map(|node| node.address.clone()).collect();
+    // A node that refuses this closes those clients at its reset.
+    let replies = session.pool.each(&nodes, |node| node.text(&["CLUSTER", "LEAVING"]));
+    let begun = Instant::now();
+    while replies.iter().any(Result::is_ok) && begun.elapsed() < WAIT_MAX {
+        let infos = session.pool.each(&nodes, |node| node.text(&["INFO", "clients"]));
+        if !infos.iter().flatten().any(|text| has_proxies(&Info::parse(text))) {
+            return;
+        }
+        session.operator.progress("Waiting for the proxies to move their clients.");
+        std::thread::sleep(Duration::from_millis(50));
+    }
 }
 
 /// Waits until clients have stopped asking these nodes for slots. A node that is stopped or reset redirects nobody.

@@ -1,5 +1,8 @@
 //! `larder proxy` in front of real nodes.
 
+mod outages;
+mod planned;
+
 use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::process::Command;
@@ -45,9 +48,16 @@ fn fail_over(cluster: &Operated) -> usize {
     cluster.primaries()[0]
 }
 
+fn restart(cluster: &mut Operated, node: usize) {
+    cluster.nodes[node].signal("-TERM").unwrap();
+    cluster.nodes[node].wait().unwrap();
+    cluster.nodes[node].start_again().unwrap();
+    cluster.expect_soon("status @0", 0, &[]);
+}
+
 #[test]
 #[ignore = "needs several servers"]
-fn a_session_and_its_blocked_request_follow_the_primary_and_a_subscriber_is_closed() {
+fn a_session_and_its_blocked_request_follow_the_primary() {
     let cluster = cluster(1);
     cluster.expect("user set @0 shop on >secret ~shop:* &* +@all -@admin --yes", 0, &[]);
     let proxy = proxy(&cluster);
@@ -75,13 +85,14 @@ fn a_session_and_its_blocked_request_follow_the_primary_and_a_subscriber_is_clos
     until("the former primary has no stream", || {
         cluster[former].ask("INFO proxies").contains("proxy_app@127.0.0.1:clients=0")
     });
-    assert!(subscriber.is_closed());
+    assert_eq!(proxy.ask("PUBLISH news moved"), 1);
+    assert_eq!(subscriber.read()[2], "moved");
     let info = client.ask("CLIENT INFO").text();
     assert!(
         ["name=till", "db=2", "user=shop", "resp=3"].iter().all(|it| info.contains(it)),
         "{info}"
     );
-    assert_eq!(client.ask("WAIT 1 0"), client.ask("WAIT 1 0"));
+    assert!(client.ask("WAIT 1 0").integer() >= 1);
     assert!(client.ask_error("GET other").starts_with("NOPERM"));
     assert_eq!(client.ask("GET shop:1"), "one");
     assert_eq!(client.ask(["EVALSHA", &digest, "0"]), 7);
@@ -113,10 +124,7 @@ fn counters_are_exact_through_failovers_and_restarts() {
             let operated = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
                 fail_over(&cluster);
                 for node in [cluster.primaries()[0], 0] {
-                    cluster.nodes[node].signal("-TERM").unwrap();
-                    cluster.nodes[node].wait().unwrap();
-                    cluster.nodes[node].start_again().unwrap();
-                    cluster.expect_soon("status @0", 0, &[]);
+                    restart(&mut cluster, node);
                 }
             }));
             is_over.store(true, Ordering::Relaxed);

@@ -27,13 +27,15 @@ pub enum Wait {
     Forwarded,
     /// The client has to read its replies first, or the next reply needs working memory.
     Output,
+    /// Its proxy is silent, or has brought a subscriber whose messages have not all arrived here.
+    Proxy,
 }
 
 impl Wait {
     /// Whether the request still runs after its connection has broken.
     pub fn runs_after_hangup(self) -> bool {
         match self {
-            Wait::Pause | Wait::Rate => false,
+            Wait::Pause | Wait::Rate | Wait::Proxy => false,
             Wait::For(_)
             | Wait::Turn
             | Wait::Background
@@ -49,7 +51,7 @@ impl Wait {
     /// replies has not timed out.
     pub fn orders_writes(self) -> bool {
         match self {
-            Wait::Pause | Wait::Forwarded | Wait::Output => false,
+            Wait::Pause | Wait::Forwarded | Wait::Output | Wait::Proxy => false,
             Wait::For(_)
             | Wait::Turn
             | Wait::Background

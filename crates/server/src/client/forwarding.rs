@@ -9,6 +9,7 @@ use larder_forward::link::Profile;
 use larder_forward::part::{Lane, LinkId, Watched};
 use larder_forward::sequence::Sender;
 use larder_forward::subscriptions::Subscriptions;
+use larder_forward::ticket::Listening;
 use larder_script::ScriptDigest;
 
 use super::names::Names;
@@ -47,6 +48,8 @@ pub struct Forwarding {
     pub parting: Option<Parting>,
     /// The scripts that a proxy's client has used, oldest first. They move with it.
     pub scripts: Vec<ScriptDigest>,
+    /// The subscriptions that it has brought along, until they are in force.
+    pub arriving: Option<Box<Listening>>,
 }
 
 impl Forwarding {

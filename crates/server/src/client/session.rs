@@ -248,11 +248,29 @@ impl ReplicationPart {
         (offset > Offset(0)).then(|| earlier.copied().unwrap_or(present))
     }
 
-    /// This node has lost its slots, which it has served in `history` and for `shard`.
-    pub fn note_demotion(&mut self, history: ReplicationId, shard: Option<NodeId>) {
-        self.written.note_demotion(self.last_write_end);
+    /// This node has lost its slots.
+    pub fn note_demotion(&mut self, Demotion { node, shard, history, moment }: Demotion) {
+        self.written.note_demotion(self.last_write_end, node, moment);
+        self.leave_history(history, shard);
+    }
+
+    /// The client's last write has run in this history and shard, which this node does not continue.
+    pub fn leave_history(&mut self, history: ReplicationId, shard: Option<NodeId>) {
         self.left_behind = self.last_write(history, shard).map(Box::new);
     }
+}
+
+/// This node, just before it lost its slots.
+#[derive(Clone, Copy)]
+pub struct Demotion {
+    /// Its ID.
+    pub node: NodeId,
+    /// The shard that it has led.
+    pub shard: Option<NodeId>,
+    /// The history that it has written.
+    pub history: ReplicationId,
+    /// The moment among the cluster's losses.
+    pub moment: u64,
 }
 
 /// Where a session's last write is.
@@ -684,6 +702,14 @@ impl Session {
     /// The tracker through which this link brings another node's invalidations to a client here.
     pub fn relaying_tracker(&self) -> Option<&Arc<Tracker>> {
         self.tracker.as_ref().filter(|it| self.via == Via::Link && it.redirect.is_some())
+    }
+
+    /// A blocked request is going to run again. Its reply stays unwanted if it was so.
+    pub fn keep_unheard(&mut self, waiter: &Waiter) {
+        let is_unheard = waiter.unheard.load(std::sync::atomic::Ordering::Relaxed);
+        if is_unheard && self.modes.reply_mode == ReplyMode::On {
+            self.modes.reply_mode = ReplyMode::SkipNext;
+        }
     }
 
     /// How many channels, patterns and shard channels it listens to.

@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use larder_base::bytes::Exactly;
 use larder_base::time::Millis;
-use larder_forward::trunk::StreamId;
 use larder_forward::trunk::pings::Pings;
+use larder_forward::trunk::scripts::{Digest, Sources};
 use larder_forward::trunk::served::{Readiness, Streams};
+use larder_forward::trunk::{StreamId, UNSENT_BYTES_MAX};
 use larder_net::{ReadOutcome, Stream, WriteOutcome};
 use parking_lot::Mutex;
 
@@ -41,6 +42,8 @@ pub struct Trunk {
     streams: Mutex<Streams>,
     agenda: Agenda,
     is_on_agenda: AtomicBool,
+    /// A stream of this entry node has waited for a job that cannot be put back, so its silence must be known beforehand.
+    is_probed: AtomicBool,
 }
 
 impl Trunk {
@@ -54,9 +57,11 @@ impl Trunk {
         let mut streams = Streams::after(handshake);
         if proxy.is_some() {
             streams.serve_proxy();
+            socket.limit_unsent(UNSENT_BYTES_MAX);
         }
         let (streams, is_on_agenda) = (Mutex::new(streams), AtomicBool::new(false));
-        let trunk = Trunk { number, socket, proxy, streams, agenda, is_on_agenda };
+        let is_probed = AtomicBool::new(false);
+        let trunk = Trunk { number, socket, proxy, streams, agenda, is_on_agenda, is_probed };
         trunk.put_on_agenda();
         Arc::new(trunk)
     }
@@ -101,6 +106,40 @@ impl Trunk {
     pub fn ping(&self, now: Millis) -> u64 {
         self.put_on_agenda();
         self.streams.lock().ping(now)
+    }
+
+    /// Whether the other end should have sent something by now. A proxy pings by itself.
+    pub fn is_silent(&self, now: Millis) -> bool {
+        self.pings(|it| it.is_overdue(now) || self.proxy.is_some() && it.is_quiet(now))
+    }
+
+    /// Lets [`Trunk::probe`] ping from now on.
+    pub fn begin_probing(&self) {
+        self.is_probed.store(true, Ordering::Relaxed);
+    }
+
+    /// Pings an entry node that has been quiet, if that was asked for.
+    pub fn probe(&self, now: Millis) {
+        if self.is_probed.load(Ordering::Relaxed)
+            && self.pings(|it| it.is_quiet(now) && it.are_answered())
+        {
+            self.ping(now);
+        }
+    }
+
+    /// The tokens of its streams' clients.
+    pub fn tokens(&self) -> Vec<u64> {
+        self.streams.lock().tokens()
+    }
+
+    /// See [`Streams::is_full`].
+    pub fn is_full(&self) -> bool {
+        self.streams.lock().is_full()
+    }
+
+    /// See [`Streams::is_upgraded`].
+    pub fn is_upgraded(&self) -> bool {
+        self.streams.lock().is_upgraded()
     }
 
     /// See [`Streams::announce`].
@@ -215,8 +254,13 @@ impl TrunkStream {
     }
 
     /// See [`Streams::take_opening`].
-    pub fn take_opening(&self) -> Vec<u8> {
+    pub fn take_opening(&self) -> (Vec<u8>, Sources) {
         self.trunk.streams.lock().take_opening(self.id)
+    }
+
+    /// See [`Streams::has_given_up`].
+    pub fn has_given_up(&self) -> bool {
+        self.trunk.streams.lock().has_given_up(self.id)
     }
 
     /// See [`Streams::pause`].
@@ -231,8 +275,8 @@ impl TrunkStream {
     }
 
     /// See [`Streams::stop`]. Its client must be closed next.
-    pub fn stop(&self, ticket: Vec<u8>, unrun: Vec<u8>) {
-        self.trunk.streams.lock().stop(self.id, ticket, unrun);
+    pub fn stop(&self, ticket: Vec<u8>, scripts: &[(Digest, &[u8])], unrun: Vec<u8>) {
+        self.trunk.streams.lock().stop(self.id, ticket, scripts, unrun);
     }
 
     /// Has the stream reported for the client with this token, once now and then after each change.

@@ -178,8 +178,8 @@ impl Bus {
     fn send_messages(&mut self) {
         let portion =
             self.server.cluster().outbox.take(1 + MESSAGE_SENDS_MAX / self.links.len().max(1));
-        for Published { channel, message, sharded } in portion {
-            self.events.push(Event::Publish { channel, message, sharded });
+        for Published { channel, message, sharded, number } in portion {
+            self.events.push(Event::Publish { channel, message, sharded, number });
         }
         self.obey();
         for token in std::mem::take(&mut self.gathering) {
@@ -412,11 +412,21 @@ impl Bus {
             Action::AwaitOffset(offset) => {
                 server.cluster().awaited_offset.store(offset, Ordering::SeqCst);
             }
-            Action::Deliver { is_relayed, channel, message, sharded } => {
-                match sharded {
-                    true => server.engine().deliver_to_shard(&channel, &message, is_relayed),
-                    false => server.engine().publish(&channel, &message),
-                };
+            Action::Deliver { is_relayed, channel, message, sharded: true, .. } => {
+                server.engine().deliver_to_shard(&channel, &message, is_relayed);
+            }
+            Action::Deliver { channel, message, from, number, .. } => {
+                server.node().change_messages(|history| {
+                    history.receive((from, number), &channel, &message, now());
+                    server.engine().publish(&channel, &message);
+                });
+            }
+            Action::CountMessages { from, base, last } => {
+                let table = server.cluster().table();
+                server.node().change_messages(|history| {
+                    history.retain(|id| table.node(id).is_some());
+                    history.note_count(from, base, last, now());
+                });
             }
             Action::Log(level, line) => match level {
                 LogLevel::Debug => {

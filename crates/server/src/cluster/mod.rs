@@ -73,8 +73,7 @@ use larder_cluster::routing::{ClusterState, Role, RoutingTable};
 use larder_cluster::{SlotImport, fence, policy};
 use larder_config::Config;
 use larder_forward::line::Line;
-use larder_forward::topology::Topology;
-use larder_forward::written::Losses;
+use larder_forward::losses::Losses;
 use larder_net::Mailbox;
 use parking_lot::{Mutex, RwLock};
 
@@ -156,6 +155,8 @@ pub struct Cluster {
     pub line: Arc<Line>,
     /// When primaries may have lost the writes of forwarding clients.
     pub losses: Losses,
+    /// Until when proxies are told that this node is leaving, or 0.
+    leaving_until: AtomicI64,
     /// Bytes that wait to be sent, by link, where there are any.
     backlogs: Mutex<BTreeMap<LinkId, usize>>,
     /// How many connections there are.
@@ -203,6 +204,7 @@ impl Cluster {
             closed_databases: Mutex::default(),
             line: Arc::default(),
             losses: Losses::default(),
+            leaving_until: AtomicI64::new(0),
             backlogs: Mutex::default(),
             links: AtomicUsize::new(0),
             saver: Arc::default(),
@@ -546,6 +548,18 @@ impl Cluster {
         self.is_resizing.store(is_on, Ordering::Relaxed);
     }
 
+    /// CLUSTER LEAVING. It ends by itself, because the tool that has sent it may fail.
+    pub fn announce_removal(&self, now: Millis) {
+        const LEAVING_MS: i64 = 30_000;
+        self.leaving_until.store(now.saturating_add(LEAVING_MS).get(), Ordering::Relaxed);
+    }
+
+    /// Whether this node is about to be removed.
+    pub fn is_leaving(&self) -> bool {
+        let until = self.leaving_until.load(Ordering::Relaxed);
+        until != 0 && now().get() < until
+    }
+
     /// What this node last knew of the cluster from which it was removed; `None` once it is a member of any.
     pub fn table_before_removal(&self) -> Option<Arc<RoutingTable>> {
         self.before_removal.read().clone()
@@ -558,18 +572,14 @@ impl Cluster {
 
     fn replace_table(&self, table: Arc<RoutingTable>) {
         let is_removed = table.is_removed();
-        let owners = Topology::of(&table).shards;
-        let former = std::mem::replace(&mut *self.table.write(), table);
-        for (node, _) in Topology::of(&former).shards {
-            if owners.binary_search_by_key(&node, |(owner, _)| *owner).is_err() {
-                self.losses.note(node);
-            }
-        }
+        let former = std::mem::replace(&mut *self.table.write(), Arc::clone(&table));
+        self.losses.follow(&former, &table, now());
         if !is_removed {
             *self.before_removal.write() = None;
         } else if former.nodes.len() > 1 && former.own_slots.is_empty() {
             *self.before_removal.write() = Some(former);
             self.set_resizing(false);
+            self.leaving_until.store(0, Ordering::Relaxed);
         }
     }
 

@@ -53,6 +53,7 @@ impl NextTable {
                 | Action::Close(_)
                 | Action::Send { .. }
                 | Action::Deliver { .. }
+                | Action::CountMessages { .. }
                 | Action::Log(..)
                 | Action::Route(_)
                 | Action::Obey(Orders { is_gated: true, .. })

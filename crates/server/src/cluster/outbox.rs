@@ -28,6 +28,8 @@ pub struct Published {
     pub message: Vec<u8>,
     /// It is for this shard only.
     pub sharded: bool,
+    /// Otherwise its place among this node's messages.
+    pub number: Option<u64>,
 }
 
 impl Published {
@@ -95,7 +97,7 @@ mod tests {
     use super::*;
 
     fn published(message: Vec<u8>) -> Published {
-        Published { channel: Vec::new(), message, sharded: false }
+        Published { channel: Vec::new(), message, sharded: false, number: None }
     }
 
     #[test]

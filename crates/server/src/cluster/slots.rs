@@ -21,8 +21,7 @@ use crate::blocking::Waiter;
 use crate::client::codec;
 use crate::client::connection::Client;
 use crate::client::rejection::Rejection;
-use crate::client::session::PortRole;
-use crate::client::session::Via;
+use crate::client::session::{Demotion, PortRole, Via};
 use crate::node::Node;
 use crate::node::client_slots::Others;
 use crate::node::worker_messages::WorkerMessage;
@@ -191,8 +190,12 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
     let loses_slots = !server.cluster().table().own_slots.difference(&table.own_slots).is_empty();
     let is_replaced = loses_slots && !server.cluster().is_before_deadline(now());
     let is_demoted = loses_slots && table.own_slots.is_empty();
-    let history = is_demoted.then(|| server.replication().state().history.id);
-    let shard = server.cluster().table().myself().and_then(|me| me.shard);
+    let demotion = server.cluster().table().myself().filter(|_| is_demoted).map(|me| Demotion {
+        node: me.id,
+        shard: me.shard,
+        history: server.replication().state().history.id,
+        moment: server.cluster().losses.now(),
+    });
     server.cluster().install(table);
     // Dormant workers must also learn when an outage began.
     server.node().workers.iter().for_each(|worker| worker.mailbox.wake());
@@ -203,8 +206,8 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
         {
             redirect_waiting(server, client);
             // What it wrote may not have reached the new primary.
-            if let Some(history) = history {
-                client.session.replication.note_demotion(history, shard);
+            if let Some(demotion) = demotion {
+                client.session.replication.note_demotion(demotion);
             }
             client.session.delivery.overflown |=
                 client.session.delivery.wrote && (is_replaced || server.replication().is_replica());

@@ -128,6 +128,12 @@ fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
         call.reply().ok();
         return Ok(());
     }
+    if name == "leaving" {
+        server.cluster.announce_removal(call.runner.now);
+        server.node.workers.iter().for_each(|worker| worker.mailbox.wake());
+        call.reply().ok();
+        return Ok(());
+    }
     if name == "slot-stats" {
         return slot_stats::run(call, args);
     }

@@ -351,13 +351,23 @@ fn publish(call: &mut Call<'_, '_, '_>, args: Args<'_>, sharded: bool) -> Result
         // They lie behind what the disk does not take, and memory would fill up with them.
         return Err(gates::log_fails(server));
     }
-    let mut count = tell(&server.node.engine, args.at(1), args.at(2));
-    if server.cluster.is_on() {
-        if call.session.via != Via::Direct {
-            count = receivers_in_cluster(server, args.at(1), sharded.then_some(count));
+    let (channel, message) = (args.at(1), args.at(2));
+    let deliver = |number| {
+        let count = tell(&server.node.engine, channel, message);
+        if server.cluster.is_on() {
+            let (channel, message) = (channel.to_vec(), message.to_vec());
+            server.cluster.publish(Published { channel, message, sharded, number });
         }
-        let (channel, message) = (args.at(1).to_vec(), args.at(2).to_vec());
-        server.cluster.publish(Published { channel, message, sharded });
+        count
+    };
+    let mut count = match server.cluster.is_on() && !sharded {
+        true => server.node.change_messages(|history| {
+            deliver(Some(history.publish(channel, message, call.runner.now)))
+        }),
+        false => deliver(None),
+    };
+    if server.cluster.is_on() && call.session.via != Via::Direct {
+        count = receivers_in_cluster(server, channel, sharded.then_some(count));
     }
     match &mut call.postponed {
         _ if !is_followed => {}

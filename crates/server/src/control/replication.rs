@@ -9,6 +9,7 @@ use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_http::timeline::COPY_OPTION;
 
 use crate::client::flow::Wait;
+use crate::client::rejection::Unserved;
 use crate::client::session::{PortRole, Role, Via};
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::{Call, ControlCommand};
@@ -356,7 +357,17 @@ fn keep_events(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
     Ok(())
 }
 
+/// Lets an entry node send WAIT to the new primary, if this one was demoted while it was on its way.
+fn refuse_if_demoted(call: &Call<'_, '_, '_>) -> Result<(), CommandError> {
+    let is_for_primary = call.session.via == Via::Link && call.session.port != PortRole::Reader;
+    match is_for_primary && call.runner.server.cluster.table().own_slots.is_empty() {
+        true => Err(Unserved::Down.into()),
+        false => Ok(()),
+    }
+}
+
 fn wait(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    refuse_if_demoted(call)?;
     if call.runner.server.replication.is_replica() {
         return Err(CommandError::text(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a \
@@ -379,6 +390,7 @@ fn wait_aof(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
     let replicas = usize::try_from(args.i64(2)?)
         .map_err(|_| CommandError::text("ERR value is out of range, must be positive"))?;
     let timeout = timeout_of(args, 3)?;
+    refuse_if_demoted(call)?;
     let server = call.runner.server;
     if server.replication.is_replica() {
         return Err(CommandError::text(

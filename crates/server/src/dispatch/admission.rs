@@ -18,7 +18,7 @@ use super::routing::{self, Verdict};
 use super::runner::CommandRunner;
 use super::{forwarding, limits, order, ports, rights};
 use crate::client::flow::Wait;
-use crate::client::rejection::{Rejection, Unserved};
+use crate::client::rejection::Rejection;
 use crate::client::session::Via;
 use crate::client::session::{PortRole, ReplyMode, Session};
 use crate::client::view::ClientView;
@@ -197,7 +197,7 @@ impl Gate {
                 {
                     // Such a node never hears that its failover has ended.
                     if crate::cluster::disk::has_dropped_out(server) && !request.keys.is_empty() {
-                        return Err(CommandError::from(Unserved::Down).into());
+                        return Err(forwarding::outage(server, session).into());
                     }
                     // The throttle is routine, so a write that it holds must run even if its client leaves.
                     let is_routine = !server.cluster.slot_jobs.pauses_reads(now)

@@ -20,8 +20,10 @@ use larder_protocol::Version;
 use larder_script::ScriptDigest;
 
 use super::{multi_slot, queue};
+use crate::client::rejection::Unserved;
 use crate::client::session::{Multi, PortRole, ReplicationPart, Session, Via};
 use crate::server::Server;
+use crate::system::clock;
 
 /// The restrictions under which a replica has no copy to serve.
 pub(super) const LACKING_COPY: [Restriction; 3] =
@@ -64,6 +66,12 @@ pub(super) fn of_request(
         Some(_) if here.has_all_slots() => true,
         Some(_) => return Site::Undecided,
         None if entry.command.rules.forwarding == Forwarding::Publish => publishes_here(server),
+        // Only a forwarded request can wait for that.
+        None if entry.command.rules.forwarding == Forwarding::Confirms
+            && awaits_successor(server, &session.replication, now) =>
+        {
+            false
+        }
         None => {
             let request = Request::new(entry.command, args, here.is_unsharded);
             here.runs(&request)
@@ -142,19 +150,35 @@ pub fn publishes_here(server: &Server) -> bool {
     let slot = message_slot();
     if server.cluster.is_open(slot.get()) || server.cluster.table().is_own(slot) {
         // After a standstill, another node may have the slot, and may have published newer messages.
-        return server.cluster.is_before_deadline(crate::system::clock::now());
+        return server.cluster.is_before_deadline(clock::now());
     }
     let table = server.cluster.table();
     let has_replica = |id| table.nodes.iter().any(|it| it.primary == Some(id) && !it.is_failed);
     table.owner(slot).is_none_or(|it| it.is_failed && !has_replica(it.id))
 }
 
+/// The error of a node that cannot serve its own keys. To a client without cluster support, a lone shard that is away looks like a
+/// server that restarts.
+pub(super) fn outage(server: &Server, session: &Session) -> CommandError {
+    let has_one_shard =
+        server.cluster.table().shards == 1 || server.node.engine.keyspace.is_unsharded(session.db);
+    match session.via == Via::Forwarding && has_one_shard {
+        true => CommandError::text("LOADING The shard of this database is changing its primary"),
+        false => Unserved::Down.into(),
+    }
+}
+
 /// Refuses the WAIT of a forwarding client whose writes may be lost. No-loss mode loses none that it has answered.
 pub fn check_written(server: &Server, part: &mut ReplicationPart) -> Result<(), CommandError> {
     match server.cluster.is_no_loss() {
         true => Ok(()),
-        false => part.written.check(part.last_write_end, &server.cluster.losses),
+        false => part.written.check(part.last_write_end, &server.cluster.losses, clock::now()),
     }
+}
+
+/// Whether that answer depends on news from a new primary, which is on its way.
+pub fn awaits_successor(server: &Server, part: &ReplicationPart, now: Millis) -> bool {
+    !server.cluster.is_no_loss() && part.written.is_undecided(&server.cluster.losses, now)
 }
 
 /// This node, at one moment.

@@ -477,7 +477,7 @@ impl Links {
             }
             if let Some(trunk) = self.trunks.remove(&id) {
                 // The node may be restarting, and may keep its slots without its last writes.
-                turn.server.cluster.losses.note(trunk.key.node);
+                turn.server.cluster.losses.note_disconnection(trunk.key.node);
                 self.unlist(&trunk.key, id);
                 self.note_failure(&trunk.endpoint, &fault, now);
                 self.break_streams(id);
@@ -502,7 +502,7 @@ impl Links {
         } else if channel.key.client.is_none() {
             // The node may be restarting with a new version.
             if channel.key.lane == Lane::Shared {
-                turn.server.cluster.losses.note(node);
+                turn.server.cluster.losses.note_disconnection(node);
             }
             self.plain.retain(|key, _| key.node != node);
         }

@@ -115,6 +115,14 @@ impl Forwarder {
         }
     }
 
+    /// Does for a subscriber that has moved here what its commands would have done.
+    pub fn adopt_subscriber(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) {
+        self.refresh(turn);
+        self.set_profile(turn, client, token);
+        self.listen(turn, client, token);
+        self.note_subscriptions();
+    }
+
     /// Gives a client its profile, or renews one that a command beside a slow script or on the usual port has outdated.
     pub(super) fn update_profile(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) {
         let (session, sender) = (&client.session, &mut client.connection.forwarding.sender);

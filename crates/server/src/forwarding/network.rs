@@ -182,12 +182,8 @@ impl Network for ClientNetwork<'_> {
         true
     }
 
-    fn is_unsharded(&self) -> bool {
-        let keyspace = &self.turn.server.node.engine.keyspace;
-        self.state
-            .profile
-            .as_ref()
-            .is_some_and(|profile| keyspace.is_unsharded(DbIndex(profile.db)))
+    fn has_one_shard(&self) -> bool {
+        self.view.table.shards == 1 || self.uses_one_shard()
     }
 
     fn is_hopeless(&self, slot: Slot) -> bool {

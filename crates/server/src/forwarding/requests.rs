@@ -23,7 +23,7 @@ use crate::client::connection::Client;
 use crate::client::session::{PortRole, Session};
 use crate::control::scripting::{Code, may_need_several_nodes};
 use crate::dispatch::forwarding::{
-    check_written, idle_selects, lacks_session_shard, publishes_here, requests_of,
+    awaits_successor, check_written, idle_selects, lacks_session_shard, publishes_here, requests_of,
 };
 use crate::dispatch::multi_slot;
 use crate::dispatch::queue::{self, words_of};
@@ -135,6 +135,12 @@ impl Forwarder {
         self.update_profile(turn, client, token);
         self.end_watch(turn, client);
         let session = &client.session;
+        if entry.command.rules.forwarding == Forwarding::Confirms
+            && awaits_successor(turn.server, &session.replication, turn.now)
+        {
+            self.touch_soon(token);
+            return Taken::NotYet;
+        }
         // Planning ends the transaction, so one that runs alone must wait before that.
         if !self.view.topology.is_one_shard
             && !client.connection.replies.is_empty()

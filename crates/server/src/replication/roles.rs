@@ -13,6 +13,7 @@ use super::host::ReplicationHost;
 use super::primary::{Intake, LinkState, Primary};
 use crate::blocking::Waiter;
 use crate::client::connection::Client;
+use crate::client::session::{PortRole, Via};
 use crate::durability::journal::Mode;
 use crate::durability::point::Point;
 use crate::node::Node;
@@ -300,7 +301,16 @@ fn dismiss_waiting(node: &Node, others: &mut Others<'_>) {
         {
             node.engine.blocked.remove(waiter);
             let address = waiter.address;
-            client.session.close();
+            let is_wait = waiter.keys.is_empty() && client.session.port != PortRole::Reader;
+            match client.session.via {
+                // The new primary answers it.
+                Via::Forwarding if is_wait => {
+                    node.post(address.worker, WorkerMessage::Rerouted(address.token));
+                    continue;
+                }
+                Via::Link if is_wait => {}
+                Via::Direct | Via::Forwarding | Via::Link => client.session.close(),
+            }
             node.post(
                 address.worker,
                 WorkerMessage::Served(address.token, REASON.to_vec().into(), None),

@@ -4,21 +4,27 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use larder_base::address::Address;
+use larder_base::hash::KeyHasher;
 use larder_base::time::Millis;
 use larder_cluster::bus::ClusterSecret;
 use larder_cluster::replication::Offset;
 use larder_cluster::routing::{ClusterState, DownReason, RoutingNode};
-use larder_forward::ticket::Ticket;
+use larder_forward::messages::Heard;
+use larder_forward::ticket::{self, Ticket};
 use larder_forward::trunk::proxied::{Directory, Member, Opening, Standing};
+use larder_forward::trunk::scripts::Sources;
 use larder_forward::written::Written;
 use larder_net::PeerAddr;
 use larder_protocol::reply::Version;
+use larder_script::{Script, ScriptDigest};
 use larder_store::DbIndex;
 
 use super::Server;
 use super::drain::course::Scope;
+use super::moving_subscribers::{are_allowed, listening_of};
 use crate::client::connection::{Client, Service};
 use crate::client::dialect::{Audience, Library};
+use crate::client::forwarding::Forwarding;
 use crate::client::session::Session;
 use crate::client::trunk::{Multiplexed, Trunk, TrunkStream};
 use crate::system::log::verbose;
@@ -27,6 +33,8 @@ impl Server {
     /// Whether proxies must take their clients elsewhere.
     pub fn is_leaving(&self) -> bool {
         self.shutdown.drain.orders().closed_ports == Scope::All
+            || self.cluster.is_leaving()
+            || self.cluster.table().state == ClusterState::Down(DownReason::Removed)
     }
 
     /// The cluster as this node sees it, with the addresses that a client at the other end of the trunk would get.
@@ -54,12 +62,14 @@ impl Server {
             zone: me.map(|it| it.zone.clone()).unwrap_or_default(),
             shard: me.and_then(|it| it.shard),
             members: table.nodes.iter().map(member).collect(),
+            run: Some(KeyHasher::new(0, 0).hash(self.run_id.as_bytes())),
         }
     }
 
     /// Admits a proxy's stream like a new connection. It inherits neither the login nor the certificate of the trunk.
     pub(super) fn client_of_proxy(&self, stream: TrunkStream, now: Millis) -> Option<Client> {
-        let opening = Opening::decode(&stream.take_opening()).ok()?;
+        let (opening, sources) = stream.take_opening();
+        let opening = Opening::decode(&opening).ok()?;
         let socket = Arc::clone(&stream.trunk.socket);
         let service = if opening.is_reader { Service::Reader } else { Service::Forwarding };
         let admitted = self.admit_peer(socket.peer(), service, |line| drop(stream.write(line)))?;
@@ -73,7 +83,7 @@ impl Server {
         // Only a shutdown drains it. After a demotion, the proxy decides.
         connection.forwarding.presence = Some(self.shutdown.drain.presence());
         if !opening.ticket.is_empty()
-            && let Err(reason) = self.resume(&mut client, &opening.ticket, now)
+            && let Err(reason) = self.resume(&mut client, &opening.ticket, &sources, now)
         {
             let address = &client.session.remote.address;
             verbose(&format!("The client at {address} cannot move here: {reason}"));
@@ -83,16 +93,27 @@ impl Server {
         Some(client)
     }
 
-    /// The signed state of a session; `None` if it cannot be signed.
-    pub fn ticket_for(&self, client: &Client, now: Millis) -> Option<Vec<u8>> {
-        let Client { connection, session } = client;
-        let source = |digest| Some(self.node.scripts.known.find(digest)?.source().to_vec());
+    /// The signed state of a session, and the scripts that travel beside it; `None` if it cannot move. A subscriber has `heard`
+    /// these messages.
+    pub fn ticket_for(
+        &self,
+        Client { connection, session }: &Client,
+        heard: Option<&Heard>,
+        now: Millis,
+    ) -> Option<(Vec<u8>, Vec<Arc<Script>>)> {
+        let known = &self.node.scripts.known;
+        let mut shared: Vec<_> =
+            connection.forwarding.scripts.iter().filter_map(|it| known.find(it)).collect();
+        if shared.iter().map(|it| it.source().len()).sum::<usize>() > ticket::BYTES_MAX {
+            return None;
+        }
+        let shares = connection.proxied()?.trunk.is_upgraded() && self.all_read_long_tickets();
+        let enclosed = if shares { Vec::new() } else { std::mem::take(&mut shared) };
         let (table, part, modes) = (self.cluster.table(), &session.replication, &session.modes);
         let me = table.myself()?;
         let needs_login =
             session.username() != larder_acl::DEFAULT || self.protected.load(Ordering::Acquire);
         let is_resp3 = session.version == Version::Resp3;
-        let origin = (me.id, !table.own_slots.is_empty());
         let last_write = part.last_write(self.replication.state().history.id, me.shard);
         let ticket = Ticket {
             issued: now,
@@ -100,13 +121,15 @@ impl Server {
             db: session.db.0,
             switches: [is_resp3, modes.no_touch, modes.no_evict, modes.reads_here, modes.redirects],
             names: [&session.name, &session.lib.0, &session.lib.1].map(Vec::clone),
-            scripts: connection.forwarding.scripts.iter().filter_map(source).collect(),
+            scripts: enclosed.iter().map(|it| it.source().to_vec()).collect(),
             origin: me.id,
             shard: last_write.and_then(|it| it.shard),
             last_write: last_write.map(|it| it.position),
-            unconfirmed: part.written.export(part.last_write_end, origin, &self.cluster.losses),
+            unconfirmed: part.written.export(part.last_write_end, me.id, &self.cluster.losses, now),
+            digests: shared.iter().map(|it| it.digest().digits()).collect(),
+            listening: listening_of(session, heard),
         };
-        ticket.seal(self.ticket_secret().as_ref())
+        Some((ticket.seal(self.ticket_secret().as_ref())?, shared))
     }
 
     pub(super) fn ticket_secret(&self) -> Option<ClusterSecret> {
@@ -116,7 +139,13 @@ impl Server {
         })
     }
 
-    fn resume(&self, client: &mut Client, ticket: &[u8], now: Millis) -> Result<(), String> {
+    fn resume(
+        &self,
+        client: &mut Client,
+        ticket: &[u8],
+        sources: &Sources,
+        now: Millis,
+    ) -> Result<(), String> {
         let Client { connection, session } = client;
         let ticket = Ticket::open(ticket, self.ticket_secret().as_ref(), now)
             .map_err(|invalid| invalid.to_string())?;
@@ -132,17 +161,39 @@ impl Server {
             }
             None => session.login.cleared = None,
         }
-        for source in &ticket.scripts {
-            let script = self.node.scripts.known.eval(source);
-            let script = script.map_err(|_| "one of its scripts does not compile here")?;
-            connection.forwarding.note_script(*script.digest());
+        self.resume_scripts(&mut connection.forwarding, &ticket, sources)?;
+        if ticket.listening.as_ref().is_some_and(|it| !are_allowed(session, it)) {
+            return Err("its user may no longer have its subscriptions".to_owned());
         }
+        connection.forwarding.arriving = ticket.listening.map(Box::new);
         let (modes, is_resp3) = (&mut session.modes, ticket.switches[0]);
         [_, modes.no_touch, modes.no_evict, modes.reads_here, modes.redirects] = ticket.switches;
         [session.name, session.lib.0, session.lib.1] = ticket.names;
         session.audience = Audience::Client(Library::named(&session.lib.0));
         session.version = if is_resp3 { Version::Resp3 } else { Version::Resp2 };
         session.db = DbIndex(ticket.db);
+        Ok(())
+    }
+
+    /// Only the ticket is signed, so it decides which of the proxy's `sources` are compiled.
+    fn resume_scripts(
+        &self,
+        forwarding: &mut Forwarding,
+        ticket: &Ticket,
+        sources: &Sources,
+    ) -> Result<(), &'static str> {
+        let known = &self.node.scripts.known;
+        let shared = ticket.digests.iter().map(|digits| {
+            let digest = ScriptDigest::parse(digits)?;
+            known.find(&digest).or_else(|| {
+                let (_, source) = sources.scripts.iter().find(|(other, _)| other == digits)?;
+                (ScriptDigest::of(source) == digest).then(|| known.eval(source).ok())?
+            })
+        });
+        for script in ticket.scripts.iter().map(|source| known.eval(source).ok()).chain(shared) {
+            let script = script.ok_or("one of its scripts is missing, or does not compile here")?;
+            forwarding.note_script(*script.digest());
+        }
         Ok(())
     }
 
@@ -161,21 +212,20 @@ impl Server {
         }
         let mut others = ticket.unconfirmed.clone();
         let has_written_here = is_owner && others.nodes.contains(&me.id);
-        let is_inherited = last.is_some() && others.nodes.contains(&ticket.origin);
+        let is_inherited = is_owner && last.is_some() && others.nodes.contains(&ticket.origin);
         others
             .nodes
             .retain(|id| !(*id == me.id && is_owner || *id == ticket.origin && is_inherited));
-        let leads = |id| table.node(id).is_some_and(|it| !it.is_replica && !it.is_failed);
-        others.may_be_lost |= !others.nodes.iter().copied().all(leads);
 
         let part = &mut session.replication;
         let inherited = last.map_or(Offset(0), |it| it.offset);
         part.last_write_end = if has_written_here { end } else { inherited };
         let settled = if has_written_here || is_inherited { Offset(0) } else { inherited };
-        part.written = Written::import(others, settled, &self.cluster.losses);
+        let is_primary = |id| table.node(id).filter(|it| !it.is_failed).map(|it| !it.is_replica);
+        part.written = Written::import(others, settled, &self.cluster.losses, is_primary);
         if let Some(last) = last.filter(|_| !is_owner) {
             // A replica may only be behind, so the primary to which the client moves next decides.
-            part.note_demotion(last.id, ticket.shard);
+            part.leave_history(last.id, ticket.shard);
         }
         Ok(())
     }

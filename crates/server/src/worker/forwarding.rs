@@ -2,7 +2,7 @@
 
 use larder_base::Slot;
 use larder_base::time::Millis;
-use larder_commands::rules::{ScriptForm, Special};
+use larder_commands::rules::{ScriptForm, Special, Undo};
 use larder_commands::{Args, Flags};
 use larder_engine::registry::Entry;
 use larder_forward::request::{Request, Route};
@@ -16,12 +16,14 @@ use parking_lot::MutexGuard;
 
 use super::Worker;
 use super::serving::Ran;
+use super::silent_trunks::takes_job;
 use crate::blocking::Waiter;
 use crate::client::connection::Client;
 use crate::client::flow::Peer;
 use crate::client::flow::Wait;
 use crate::client::forwarding::Forwarding;
-use crate::client::session::{ReplyMode, Session, Via};
+use crate::client::session::{Session, Via};
+use crate::client::trunk::Multiplexed;
 use crate::forwarding::{Taken, Turn};
 use crate::node::Node;
 use crate::node::client_slots::{self, WorkerState};
@@ -90,7 +92,8 @@ impl Worker {
                 );
             }
             Via::Link if client.connection.is_stream() => {
-                annotate(&mut client.session, entry, args, start)
+                annotate(&mut client.session, entry, args, start);
+                probe_for_waiter(client);
             }
             Via::Direct | Via::Forwarding | Via::Link => {}
         }
@@ -105,10 +108,7 @@ impl Worker {
         let Some(mut client) = state.take(token) else { return };
         if let Some(waiter) = client.session.waiting.take() {
             self.timers.cancel(&waiter, token);
-            let mode = &mut client.session.modes.reply_mode;
-            if *mode == ReplyMode::On && waiter.unheard.load(std::sync::atomic::Ordering::Relaxed) {
-                *mode = ReplyMode::SkipNext;
-            }
+            client.session.keep_unheard(&waiter);
             let args = remaining_request(&waiter, self.now);
             let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
             let ran = self.forward(state, (&mut client, token), Args::new(&words));
@@ -117,6 +117,11 @@ impl Worker {
             self.queues.again.push(token);
         }
         state.put_back(token, client);
+    }
+
+    /// A subscriber has moved here.
+    pub(super) fn adopt_subscriber(&mut self, client: &mut Client, token: u64) {
+        self.forwarder.adopt_subscriber(turn!(self), client, token);
     }
 
     /// Keeps the forwarder's view of the cluster current while it has nothing to do.
@@ -152,8 +157,12 @@ impl Worker {
             }
             stats.forward_failures += self.forwarder.serve(turn!(self), client, token);
             if let Some(request) = client.connection.replies.take_recalled() {
-                client.connection.unread(request);
-                self.queues.again.push(token);
+                if client.connection.proxied().is_some_and(|it| it.trunk.is_silent(self.now)) {
+                    self.suspend_request(client, token, request);
+                } else {
+                    client.connection.unread(request);
+                    self.queues.again.push(token);
+                }
             }
             if has_left {
                 if !client.connection.replies.may_outlive_input() {
@@ -270,6 +279,16 @@ fn annotate(session: &mut Session, entry: Entry, args: Args<'_>, start: usize) {
     if let Some(waiter) = session.waiting.as_ref().filter(|waiter| waiter.args != args.all()) {
         session.out.extend_from_slice(BLOCKED_AS);
         encode_command(&mut session.out, &waiter.args);
+    }
+}
+
+/// A pop is held until its entry node has answered, and can be undone. Other requests for jobs need the silence to be known.
+fn probe_for_waiter(Client { connection, session }: &Client) {
+    let is_final = |it: &Waiter| takes_job(it) && it.entry.command.rules.undo == Undo::Nothing;
+    if let Some(Multiplexed::Stream(stream)) = &connection.multiplexed
+        && session.waiting.as_deref().is_some_and(is_final)
+    {
+        stream.trunk.begin_probing();
     }
 }
 

@@ -1,6 +1,6 @@
-//! Keeps a job from being lost to a silent entry node. A blocked pop of a stream is served as any other, so it keeps its place
-//! among the waiters and is atomic with the push. But its reply leaves only when the entry node has answered a ping. Otherwise
-//! the element goes back, which cannot double it, and the entry node repeats the request if it ever returns.
+//! Keeps a job from being lost to an entry node or a proxy whose silence is not known yet. A blocked pop of a stream is served as any
+//! other, so it keeps its place among the waiters and is atomic with the push. But its reply leaves only when the trunk has answered a
+//! ping. Otherwise the element goes back, which cannot double it, and the request runs again if the trunk ever returns.
 
 use std::sync::Arc;
 
@@ -12,9 +12,6 @@ use crate::blocking::Waiter;
 use crate::client::trunk::{Multiplexed, Trunk};
 use crate::node::client_slots::WorkerState;
 use crate::node::worker_messages::ServedReply;
-
-/// The entry node takes this code for a refusal, and sends the request again.
-const REPEAT: &[u8] = b"-UNBLOCKED The forwarding node was silent when an element arrived\r\n";
 
 /// A reply that waits for a pong. A stream has at most one.
 pub(super) struct HeldPop {
@@ -38,8 +35,6 @@ impl Worker {
             waiter.as_ref().filter(|it| it.entry.command.rules.undo != Undo::Nothing)
             && let Some(client) = state.client(token)
             && let Some(Multiplexed::Stream(stream)) = &client.connection.multiplexed
-            // A proxy could not repeat the request.
-            && stream.trunk.proxy.is_none()
         {
             let ping = stream.trunk.ping(self.now);
             let (waiter, trunk) = (Arc::clone(waiter), Arc::clone(&stream.trunk));
@@ -83,6 +78,6 @@ impl Worker {
 
     fn undo_pop(&mut self, state: &mut MutexGuard<'_, WorkerState>, held: HeldPop) {
         self.return_element(&mut state.stats, held.waiter, &held.reply.into_bytes());
-        self.on_served(state, held.token, REPEAT, None);
+        self.repeat_later(state, held.token);
     }
 }

@@ -297,7 +297,9 @@ impl Worker {
     /// A client that has sent more than has run yet is not read. One that waits for a script or for its rate is looked at when that is over.
     fn read_later(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64, ended: bool) {
         let Some(client) = state.client(token) else { return };
-        if client.connection.flow.held_by().is_some_and(|wait| wait != Wait::Pause) {
+        // A proxy tells a client that has timed out from one that has only closed its sending side.
+        let still_reads = ended && client.connection.proxied().is_some_and(|it| !it.has_given_up());
+        if client.connection.flow.held_by().is_some_and(|wait| wait != Wait::Pause || still_reads) {
             client.connection.flow.has_unread = true;
             return;
         }

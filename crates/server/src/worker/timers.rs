@@ -159,6 +159,7 @@ impl Worker {
         self.relieve_stalled(state);
         self.review_memory(state);
         self.rotate_streams();
+        self.review_silences(state);
         if self.number == 0 {
             self.server.node.engine.tracking.keep_limit(&self.server.node.engine);
         }
@@ -237,6 +238,7 @@ impl Worker {
             self.server.node.evictions.watch(self.server.node.is_out_of_memory(), Instant::now());
             self.server.note_memory();
             self.server.note_snapshot_memory();
+            self.server.node.expire_messages(self.now);
         }
     }
 

@@ -13,6 +13,7 @@ use parking_lot::MutexGuard;
 
 use super::Worker;
 use super::held_pops::HeldPop;
+use super::silent_trunks::Silence;
 use crate::client::connection::Client;
 use crate::client::trunk::{Agenda, Multiplexed, Trunk};
 use crate::control::client::end_wait;
@@ -51,6 +52,7 @@ struct Served {
     /// Its client; `None` once that is closed, until its streams are too.
     token: Option<u64>,
     interest: Interest,
+    silence: Silence,
 }
 
 impl Trunks {
@@ -69,6 +71,16 @@ impl Trunks {
     pub(super) fn of_proxies(&self) -> impl Iterator<Item = &Arc<Trunk>> {
         let open = self.by_number.values().filter(|served| served.token.is_some());
         open.map(|served| &served.trunk).filter(|trunk| trunk.proxy.is_some())
+    }
+
+    /// The open trunks, each with what is remembered of its silence.
+    pub(super) fn silences(&mut self) -> impl Iterator<Item = (&Arc<Trunk>, &mut Silence)> {
+        let open = self.by_number.values_mut().filter(|served| served.token.is_some());
+        open.map(|served| (&served.trunk, &mut served.silence))
+    }
+
+    pub(super) fn silence_of(&mut self, number: u64) -> Option<&mut Silence> {
+        self.by_number.get_mut(&number).map(|served| &mut served.silence)
     }
 
     /// The client of a trunk has been released.
@@ -129,7 +141,8 @@ impl Worker {
         self.server.node.connected.trunks.fetch_add(1, Ordering::AcqRel);
         let (token, interest) = (state.add_client(client), Interest::Read);
         let watched = self.reactor.register(&trunk.socket, Token(TOKENS + number), interest);
-        self.trunks.by_number.insert(number, Served { trunk, token: Some(token), interest });
+        let served = Served { trunk, token: Some(token), interest, silence: Silence::default() };
+        self.trunks.by_number.insert(number, served);
         self.trunks.presence = Some(self.server.shutdown.drain.presence());
         if let Err(error) = watched {
             self.fail_trunk(state, number, &error);
@@ -140,6 +153,7 @@ impl Worker {
     pub(super) fn on_trunk_event(&mut self, state: &mut MutexGuard<'_, WorkerState>, event: Event) {
         let number = event.token.0 - TOKENS;
         let Some(Served { trunk, .. }) = self.trunks.by_number.get(&number) else { return };
+        let trunk = Arc::clone(trunk);
         trunk.put_on_agenda();
         self.trunks.buffer.resize(READ_BYTES, 0);
         if event.readable
@@ -148,6 +162,7 @@ impl Worker {
             self.fail_trunk(state, number, &error);
         }
         self.serve_streams(state, number);
+        self.resume_requests(state, &trunk);
     }
 
     /// Serves the streams that have changed without an event of their trunk.
@@ -170,7 +185,8 @@ impl Worker {
             if let Some(client) =
                 parent.and_then(|it| self.server.client_of_stream(it, stream, self.now))
             {
-                self.add_admitted(state, Box::new(client));
+                let token = self.add_admitted(state, Box::new(client));
+                self.await_messages(state, token);
             }
         }
         while let Some(readiness) = trunk.poll() {
@@ -248,7 +264,8 @@ impl Worker {
     }
 
     fn flush_trunk(&mut self, number: u64) -> io::Result<()> {
-        let Some(Served { trunk, token, interest }) = self.trunks.by_number.get_mut(&number) else {
+        let Some(Served { trunk, token, interest, .. }) = self.trunks.by_number.get_mut(&number)
+        else {
             return Ok(());
         };
         trunk.note_off_agenda();

@@ -134,8 +134,8 @@ impl Worker {
                 // The wait must not use up the time that a memcached `get` has for other nodes.
                 connection.forwarding.get_deadline = None;
             }
-            // The tier sends a message, and the forwarder reports the replies.
-            Wait::Storage | Wait::Forwarded => {}
+            // The tier sends a message, the forwarder reports the replies, and the trunk's events end the last.
+            Wait::Storage | Wait::Forwarded | Wait::Proxy => {}
             Wait::Output => unreachable!("a connection that waits for its output is not parked"),
         }
         if let Some(parked) = &mut connection.flow.parked {

@@ -75,6 +75,7 @@ pub fn start(
             config.cluster_config_file
         )
     })?;
+    core.number_messages(server.node().messages.lock().last_own());
     let summary = server.first_settings_summary().encode();
     core.handle(cluster.clock(), Event::AnnounceSettings { summary, is_urgent: false });
     // A client that asks before the first turn is told what the node knows already.

@@ -187,6 +187,15 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         ..BASE.with(Rules::LOCAL)
     },
     Command {
+        name: "leaving",
+        arity: 2,
+        since: "0.9.0",
+        flags: RESETS,
+        complexity: "O(1)",
+        summary: "Lets proxies move their clients away for 30 seconds, before this node is removed.",
+        ..BASE.with(Rules::LOCAL.stands_for(&["cluster|reset"]))
+    },
+    Command {
         name: "links",
         arity: 2,
         since: "7.0.0",

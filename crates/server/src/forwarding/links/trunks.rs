@@ -461,6 +461,10 @@ impl Channel {
             | Frame::OffersSequence
             | Frame::Move(_)
             | Frame::Directory
+            | Frame::Upgrade(_)
+            | Frame::Resize(_)
+            | Frame::Deaf
+            | Frame::Scripts
             | Frame::GivenUp => {
                 return Err(TrunkError("a frame is out of place").into());
             }
@@ -472,7 +476,7 @@ impl Channel {
                     stream.is_owed = true;
                     report(Arrival::Owed(id, token));
                 }
-                None => stream.window.grant(id.0, 0, output),
+                None => _ = stream.window.grant(id.0, 0, output),
             }
         }
         Ok(())

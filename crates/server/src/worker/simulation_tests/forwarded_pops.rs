@@ -156,3 +156,18 @@ fn a_half_closed_connection_gets_the_element_that_its_delayed_pop_has_taken() {
         assert_eq!(world.replies(consumer), "[a job]; closed");
     }
 }
+
+#[test]
+fn a_node_that_is_known_to_be_silent_gets_no_job_that_cannot_go_back() {
+    let mut world = World::forwarding("");
+    world.ask(OWNER, "XGROUP CREATE s workers 0 MKSTREAM");
+    let consumers =
+        ["BLMOVE in out LEFT LEFT 0", "XREADGROUP GROUP workers one BLOCK 0 STREAMS s >"]
+            .map(|request| world.send(ENTRY, request));
+    world.freeze(ENTRY);
+    world.advance(seconds(2));
+    world.ask(OWNER, "RPUSH in job; XADD s 1-1 name job");
+    assert_eq!(world.ask(OWNER, "LLEN in; XPENDING s workers - + 9"), "1; []");
+    world.resume(ENTRY);
+    assert!(consumers.into_iter().all(|consumer| world.read(consumer).contains("job")));
+}

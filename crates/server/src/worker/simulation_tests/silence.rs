@@ -18,7 +18,7 @@ fn a_thawed_node_forwards_no_write_that_was_given_up() {
     impatient.into_iter().for_each(|client| world.half_close(client));
     world.ask(OWNER, "SET a new");
     world.resume(ENTRY);
-    assert!(impatient.into_iter().all(|client| world.read(client).is_error("CLUSTERDOWN")));
+    assert!(impatient.into_iter().all(|client| world.read(client).is_error("LOADING")));
     assert_eq!(world.read(patient), 1);
     world.advance(seconds(1));
     assert_eq!(world.ask(OWNER, "GET a; EXISTS quiet"), "new; 0");
