@@ -95,6 +95,8 @@ pub struct Node {
     pub census: RwLock<larder_forward::census::Census>,
     /// The cluster's latest messages. It is locked before the subscriptions and the mailboxes.
     pub messages: Mutex<larder_forward::messages::History>,
+    /// Their memory, for readers that must not wait for the lock.
+    pub messages_bytes: AtomicUsize,
     /// A proxy has connected, so this node has forwarding clients even without a port for them.
     pub has_met_proxy: AtomicBool,
     /// The bound on the memory that snapshots add.
@@ -198,6 +200,7 @@ impl Node {
             messages: Mutex::new(larder_forward::messages::History::new(
                 crate::system::clock::now(),
             )),
+            messages_bytes: AtomicUsize::new(0),
             has_met_proxy: AtomicBool::new(false),
             budget: Budget::default(),
             long_work: long_work::LongWork::default(),

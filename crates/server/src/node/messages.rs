@@ -6,7 +6,6 @@ use larder_base::time::Millis;
 use larder_forward::messages::History;
 
 use super::Node;
-use crate::working_memory::Account;
 
 /// A move takes milliseconds, so this covers several hundred thousand small messages a second.
 const KEPT_BYTES_MAX: usize = 4 << 20;
@@ -14,16 +13,15 @@ const KEPT_BYTES_MAX: usize = 4 << 20;
 const BUDGET_DIVISOR: usize = 8;
 
 impl Node {
-    /// Changes the history, and charges its memory. A message is delivered within `change`, so that the history and the workers'
+    /// Changes the history, and notes its memory. A message is delivered within `change`, so that the history and the workers'
     /// mailboxes always agree.
     pub fn change_messages<R>(&self, change: impl FnOnce(&mut History) -> R) -> R {
         let mut history = self.messages.lock();
-        let before = history.memory();
         if self.has_met_proxy.load(Ordering::Relaxed) {
             history.bytes_max = KEPT_BYTES_MAX.min(self.ledger.part(BUDGET_DIVISOR));
         }
         let result = change(&mut history);
-        self.ledger.change(Account::Transit, before, history.memory());
+        self.messages_bytes.store(history.memory(), Ordering::Relaxed);
         result
     }
 

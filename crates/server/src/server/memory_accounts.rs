@@ -52,7 +52,8 @@ impl Server {
         if let Some(cursors) = self.search.cursors().try_lock() {
             ledger.set(Account::Cursors, cursors.bytes());
         }
-        ledger.set(Account::Transit, node.mail_bytes() + self.cluster.queued_bytes());
+        let kept = node.messages_bytes.load(Relaxed);
+        ledger.set(Account::Transit, node.mail_bytes() + self.cluster.queued_bytes() + kept);
         ledger.set(Account::Tracking, tracking);
         ledger.set(Account::Scripts, scripts);
         ledger.set(Account::KeyHistory, engine.keyspace.history().memory());
