@@ -239,6 +239,14 @@ impl User {
         self.unlimited || self.all_selectors().any(|selector| selector.covers_prefix(prefix, false))
     }
 
+    /// Whether no request of it is refused for the names of its keys.
+    pub fn treats_keys_alike(&self) -> bool {
+        self.unlimited
+            || self
+                .all_selectors()
+                .all(|it| it.covers_prefix(b"", true) && it.covers_prefix(b"", false))
+    }
+
     /// Whether it may listen to a channel, or to a pattern of channels.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.unlimited || self.all_selectors().any(|own| own.allows_channel(name, is_pattern))

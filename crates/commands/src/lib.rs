@@ -36,6 +36,7 @@ pub mod omitted;
 mod pops;
 pub mod regions;
 pub mod rules;
+pub mod scripts;
 pub mod set;
 pub mod sharing;
 pub mod sort;

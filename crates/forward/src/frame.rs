@@ -44,7 +44,7 @@ pub(crate) fn string(mut reply: &[u8]) -> Option<&[u8]> {
 }
 
 /// An error reply.
-pub(crate) fn error(text: &str) -> Vec<u8> {
+pub fn error(text: &str) -> Vec<u8> {
     [b"-", text.as_bytes(), b"\r\n"].concat()
 }
 
@@ -61,7 +61,10 @@ pub(crate) fn array(elements: &[impl AsRef<[u8]>]) -> Vec<u8> {
 }
 
 /// The error for a write that may have run. No client library knows its code, so none takes it for a reason to retry.
-pub(crate) const UNCERTAIN: &str = "UNCERTAIN The key's owner did not answer, so the request may or may not have run. Repeat it only if it is safe to run twice";
+pub const UNCERTAIN: &str = "UNCERTAIN The key's owner did not answer, so the request may or may not have run. Repeat it only if it is safe to run twice";
+
+/// The error for a request that has not run, and could now only run out of order.
+pub const OVERTAKEN: &str = "TRYAGAIN The key's owner has changed, and a later request of this connection for the same key may have run first";
 
 /// Whether a reply is [`UNCERTAIN`].
 pub(crate) fn is_uncertain(reply: &[u8]) -> bool {

@@ -30,7 +30,7 @@ pub mod request;
 pub mod rota;
 pub mod scan;
 pub mod sequence;
-mod split;
+pub mod split;
 pub mod subscriptions;
 pub mod ticket;
 pub mod topology;

@@ -44,6 +44,8 @@ struct Series {
     last: u64,
     /// All later messages are kept.
     lost_up_to: u64,
+    /// The number that those of its present run follow.
+    base: Option<u64>,
     /// When a message without a number last came, as from Redis, Valkey or release 0.8.
     unnumbered_at: Option<Millis>,
 }
@@ -108,15 +110,18 @@ impl History {
         }
     }
 
-    /// Another node says that its numbers follow `base` since its start, and which one it has last sent.
-    pub fn note_count(&mut self, node: NodeId, base: u64, last: u64, now: Millis) {
+    /// Another node says that its numbers follow `base` since its start, and which one it has last sent. Returns whether it has
+    /// restarted.
+    pub fn note_count(&mut self, node: NodeId, base: u64, last: u64, now: Millis) -> bool {
         let series = self.series.entry(Some(node)).or_default();
         // The number covers the messages that it has sent before it knew this node's release.
         series.unnumbered_at = None;
         if base == last && series.last <= last {
             series.last = last;
         }
+        let has_restarted = series.base.replace(base).is_some_and(|before| before != base);
         self.skip_to(node, last, now);
+        has_restarted
     }
 
     fn skip_to(&mut self, node: NodeId, last: u64, now: Millis) {

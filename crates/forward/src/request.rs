@@ -110,7 +110,7 @@ impl<'a> Request<'a> {
     }
 
     /// Whether running the request twice may differ from running it once.
-    pub(crate) fn writes(&self) -> bool {
+    pub fn writes(&self) -> bool {
         (self.has(Flags::WRITE) || self.has(Flags::MAY_REPLICATE)) && !self.has(Flags::READONLY)
     }
 

@@ -1,19 +1,21 @@
-//! Splits a request such as MGET, MSET or DEL into one command for each slot.
+//! Splits a request such as MGET, MSET or DEL into one command for each slot, or for each group of its keys.
 
 use std::collections::BTreeMap;
 
 use larder_base::Slot;
 use larder_commands::{CommandError, Find};
 
+use smallvec::SmallVec;
+
 use crate::part::{Part, Target};
 use crate::request::Request;
 
 /// The commands that a request is split into.
-pub(crate) struct Split<'a> {
-    /// The words of each command, ascending by slot.
-    commands: Vec<(Slot, Vec<&'a [u8]>)>,
+pub struct Split<'a, G = Slot> {
+    /// The words of each command, ascending by group.
+    commands: Vec<(G, Vec<&'a [u8]>)>,
     /// For each key of the request, the position of its command.
-    pub order: Vec<usize>,
+    pub(crate) order: Vec<usize>,
     /// The words before the first key: the command's name, and the count of keys if it has one.
     head: usize,
     /// The words for each key: 2 if a value follows it.
@@ -22,12 +24,12 @@ pub(crate) struct Split<'a> {
     tail: usize,
 }
 
-impl<'a> Split<'a> {
-    /// Splits a request whose arguments are all keys, or keys with their values.
+impl<'a, G: Copy + Ord> Split<'a, G> {
+    /// Splits a request whose arguments are all keys, or keys with their values. `groups` has that of each key.
     ///
     /// # Errors
     /// The last key lacks its value. No command may run then.
-    pub(crate) fn of(request: &Request<'a>) -> Result<Split<'a>, CommandError> {
+    pub fn by(request: &Request<'a>, groups: &[G]) -> Result<Split<'a, G>, CommandError> {
         let (head, tail) = match request.row.keys.first().map(|spec| spec.find) {
             Some(Find::Range { last: last @ ..0, .. }) => (1, last.unsigned_abs() as usize - 1),
             Some(Find::KeyNum { .. }) => {
@@ -48,21 +50,34 @@ impl<'a> Split<'a> {
         if request.keys.len() * step != end - head {
             return Err(CommandError::arity(request.row.name));
         }
-        let mut by_slot: BTreeMap<Slot, Vec<&[u8]>> = BTreeMap::new();
-        for (at, slot) in &request.keys {
-            let words = by_slot.entry(*slot).or_insert_with(|| request.args.span(0, head).to_vec());
+        let mut by_group: BTreeMap<G, Vec<&[u8]>> = BTreeMap::new();
+        for ((at, _), group) in request.keys.iter().zip(groups) {
+            let words =
+                by_group.entry(*group).or_insert_with(|| request.args.span(0, head).to_vec());
             words.extend(request.args.span(*at, step));
         }
-        by_slot.values_mut().for_each(|words| words.extend(request.args.from(end)));
-        let commands: Vec<_> = by_slot.into_iter().collect();
-        let position = |slot| commands.partition_point(|(other, _)| *other < slot);
-        let order = request.slots().map(position).collect();
+        by_group.values_mut().for_each(|words| words.extend(request.args.from(end)));
+        let commands: Vec<_> = by_group.into_iter().collect();
+        let position = |group| commands.partition_point(|(other, _)| other < group);
+        let order = groups.iter().map(position).collect();
         Ok(Split { commands, order, head, step, tail })
     }
 
-    /// The slot and the words of each command.
-    pub(crate) fn commands(&self) -> impl Iterator<Item = (Slot, &[&'a [u8]])> {
-        self.commands.iter().map(|(slot, words)| (*slot, words.as_slice()))
+    /// The group and the words of each command.
+    pub fn commands(&self) -> impl Iterator<Item = (G, &[&'a [u8]])> {
+        self.commands.iter().map(|(group, words)| (*group, words.as_slice()))
+    }
+
+    /// Whether those words have the count of all keys of the request, which each command must replace by its own.
+    pub fn has_count(&self) -> bool {
+        self.head > 1
+    }
+}
+
+impl<'a> Split<'a> {
+    /// [`Split::by`] slot.
+    pub(crate) fn of(request: &Request<'a>) -> Result<Split<'a>, CommandError> {
+        Split::by(request, &request.slots().collect::<SmallVec<[Slot; 16]>>())
     }
 
     /// Adds one of the commands to a part. A count of keys becomes that of the command's own.

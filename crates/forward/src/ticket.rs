@@ -1,6 +1,8 @@
 //! The session of a proxy's client on its way from one node to another. The cluster's secret signs it, so the proxy keeps no
 //! password and can change nothing.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
 use larder_base::bytes::{Malformed, Reader, put_bytes, put_list};
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
@@ -114,6 +116,12 @@ impl Ticket {
         let tag = secret.map(|secret| secret.sign_ticket(&out));
         out.extend_from_slice(&tag.unwrap_or_default());
         (out.len() <= BYTES_MAX && (tag.is_some() || self.user.is_none())).then_some(out)
+    }
+
+    /// A number that is equal for the tickets of equal sessions.
+    pub fn session_digest(&self) -> u64 {
+        let session = (&self.user, self.db, self.switches, &self.names);
+        BuildHasherDefault::<DefaultHasher>::default().hash_one(session)
     }
 
     /// Reads such bytes. Without a secret, a ticket can claim nothing that a new client could not ask for.

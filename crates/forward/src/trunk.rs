@@ -9,6 +9,7 @@
 //!
 //! A proxy uses the same frames for the connections of applications, and a few more: see [`proxied`].
 
+pub mod lanes;
 pub mod pings;
 pub mod proxied;
 pub mod scripts;
@@ -17,6 +18,7 @@ pub mod served;
 mod tests;
 mod window;
 
+use self::lanes::Signal;
 pub use self::window::{Growth, WINDOW_BYTES, WINDOW_BYTES_MAX, Window};
 use crate::buffer::Buffer;
 
@@ -111,6 +113,8 @@ pub enum Frame<'b> {
     Deaf,
     /// With the [scripts] of a stream, before its [`Step::Stop`] or its [`Frame::Open`].
     Scripts,
+    /// Between a proxy and a node.
+    Lanes(Signal),
 }
 
 /// The peer broke the rules of a trunk.
@@ -140,6 +144,7 @@ impl Frame<'_> {
             Frame::Resize(bytes) => (12, bytes),
             Frame::Deaf => (13, 0),
             Frame::Scripts => (14, 0),
+            Frame::Lanes(signal) => (15, signal as usize),
         };
         put_header(stream, kind, number, out);
         if let Frame::Data(bytes) = self {
@@ -228,6 +233,7 @@ impl Decoder {
                 12 => Frame::Resize(number as usize),
                 13 => Frame::Deaf,
                 14 => Frame::Scripts,
+                15 if let Some(signal) = Signal::ALL.get(number as usize) => Frame::Lanes(*signal),
                 _ => return Err(TrunkError("a frame is of an unknown kind")),
             };
             return Ok(Some((stream, frame)));

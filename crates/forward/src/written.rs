@@ -85,7 +85,7 @@ impl Written {
         let nodes: Vec<_> = others.nodes.iter().filter_map(|it| Some((*it, since(*it)?))).collect();
         let is_lost = others.may_be_lost || nodes.len() < others.nodes.len();
         let loss = if is_lost { Loss::Unreported } else { Loss::None };
-        Written { nodes, settled, loss, ..Written::default() }
+        Written { nodes, settled, loss, began: losses.now(), ..Written::default() }
     }
 
     /// The client forwards a request while no other is under way.

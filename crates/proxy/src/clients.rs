@@ -7,6 +7,7 @@ use larder_forward::trunk::proxied::{Opening, Remains, Standing};
 use larder_forward::trunk::scripts::Sources;
 use larder_forward::trunk::{Frame, Step, StreamId, TrunkError, WINDOW_BYTES, Window, attach};
 
+use crate::lanes::{Mode, Routing};
 use crate::trunks::{Direct, Trunk};
 use crate::{Action, ClientId, Proxy, TrunkId};
 
@@ -17,6 +18,8 @@ const DIRECT_BYTES_MIN: usize = 16 << 10;
 /// A client that hangs up after waiting so long for a reply has timed out, and may have sent newer values since. An earlier end
 /// may only say that no further request follows.
 const TIMEOUT_MS_MIN: i64 = 50;
+/// A stream that could not move is asked again after this time.
+const ASK_AGAIN_MS: i64 = 2000;
 /// A client whose stream has ended is closed when it has read nothing for so long.
 const LINGER_MS_MAX: i64 = 30_000;
 
@@ -26,20 +29,21 @@ pub(crate) struct Client {
     /// The scripts that its ticket names.
     sources: Sources,
     pub place: Place,
+    pub routing: Routing,
     /// Replies that its socket has not taken.
-    output: Buffer,
+    pub output: Buffer,
     /// Requests that a node has returned. They precede those in its socket.
-    returned: Buffer,
+    pub returned: Buffer,
     /// Its socket has no further requests.
-    has_ended: bool,
+    pub has_ended: bool,
     /// Its replies are dropped.
-    is_deaf: bool,
+    pub is_deaf: bool,
     /// It was not read, for lack of room.
-    is_starved: bool,
+    pub is_starved: bool,
     /// When it last sent something, unless a reply has come since.
     pub unanswered_since: Option<Millis>,
     /// When its output last began or shrank.
-    progress_at: Millis,
+    pub progress_at: Millis,
 }
 
 pub(crate) enum Place {
@@ -55,22 +59,43 @@ pub(crate) enum Place {
 
 pub(crate) struct Stream {
     pub trunk: TrunkId,
-    id: StreamId,
+    pub id: StreamId,
     window: Window,
     /// Its node was a primary when it was opened.
     pub began_on_owner: bool,
     /// When its node was last asked to stop it.
-    pub asked_at: Option<Millis>,
+    asked_at: Option<Millis>,
     /// It moves to balance the primaries, and so has no shard to return to.
     pub is_surplus: bool,
     /// Nothing more may be sent on it.
-    is_stopped: bool,
+    pub is_stopped: bool,
     has_sent_end: bool,
 }
 
+impl Stream {
+    pub fn may_be_asked(&self, now: Millis) -> bool {
+        self.asked_at.is_none_or(|at| now.since(at) >= ASK_AGAIN_MS)
+    }
+}
+
 impl Client {
-    fn held_bytes(&self) -> usize {
-        self.output.bytes().len() + self.returned.bytes().len() + self.luggage_bytes()
+    #[inline]
+    pub fn held_bytes(&self) -> usize {
+        self.output.bytes().len()
+            + self.returned.bytes().len()
+            + self.luggage_bytes()
+            + self.routing.held_bytes()
+    }
+
+    /// Whether it has a window of unread replies.
+    #[inline]
+    pub fn is_stalled(&self) -> bool {
+        self.output.bytes().len() >= WINDOW_BYTES
+    }
+
+    /// Whether its stream takes bytes.
+    pub fn is_flowing(&self) -> bool {
+        matches!(&self.place, Place::On(stream) if !stream.is_stopped)
     }
 
     fn luggage_bytes(&self) -> usize {
@@ -87,6 +112,7 @@ impl Proxy {
         let client = Client {
             opening: Opening { is_reader, port, ticket: Vec::new() },
             sources: Sources::default(),
+            routing: Routing::default(),
             place: Place::Waiting { since: self.now, home: None },
             output: Buffer::default(),
             returned: Buffer::default(),
@@ -116,6 +142,8 @@ impl Proxy {
     pub fn room(&mut self, id: ClientId) -> usize {
         let Some(client) = self.clients.get_mut(&id).filter(|it| !it.has_ended) else { return 0 };
         let room = match &client.place {
+            _ if client.routing.mode == Mode::Lanes => client.lane_room(self.settings.memory_max),
+            _ if client.routing.mode == Mode::Probed => 0,
             Place::On(stream) if !stream.is_stopped && client.returned.bytes().is_empty() => {
                 match self
                     .trunks
@@ -141,14 +169,18 @@ impl Proxy {
     /// Takes at most as many bytes as [`Proxy::room`] has just allowed.
     #[inline]
     pub fn take_request(&mut self, id: ClientId, bytes: &[u8]) {
-        if let Some(Client { place: Place::On(stream), unanswered_since, .. }) =
-            self.clients.get_mut(&id)
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        client.unanswered_since = Some(self.now);
+        if client.routing.mode == Mode::Lanes {
+            return self.take_lane_request(id, bytes);
+        }
+        if let Place::On(stream) = &mut client.place
             && let Some(trunk) = self.trunks.get_mut(&stream.trunk)
         {
-            *unanswered_since = Some(self.now);
             let out = trunk.output(stream.trunk, &mut self.unflushed);
             let sent = stream.window.send(stream.id, bytes, out);
             assert_eq!(sent, bytes.len(), "the runtime reads no more than there is room for");
+            self.consider_probe(id);
         }
     }
 
@@ -159,6 +191,9 @@ impl Proxy {
             return;
         }
         match &client.place {
+            // One that was not read has had no chance to say earlier that it has finished.
+            _ if client.routing.mode == Mode::Lanes && client.is_starved => {}
+            _ if client.routing.mode == Mode::Lanes => self.give_up_lanes(id),
             Place::On(stream) if !stream.is_stopped => self.frame_on(id, Frame::GivenUp),
             Place::On(_) | Place::Waiting { .. } => self.close(id),
             Place::Closing => {}
@@ -169,6 +204,7 @@ impl Proxy {
     pub fn end_input(&mut self, id: ClientId) {
         self.clients.entry(id).and_modify(|client| client.has_ended = true);
         self.feed(id);
+        self.advance(id);
     }
 
     /// Sends what a node has returned, and then the end of the input, or lets the socket be read again.
@@ -187,6 +223,9 @@ impl Proxy {
         if !client.returned.bytes().is_empty() {
             // No credit may follow that would call this again.
             trunk.starved.extend(stream.window.has_credit().then_some(id));
+            return;
+        }
+        if client.routing.mode != Mode::Home {
             return;
         }
         if client.has_ended && !std::mem::replace(&mut stream.has_sent_end, true) {
@@ -212,37 +251,46 @@ impl Proxy {
             client.progress_at = self.now;
         }
         let unread = client.output.bytes().len();
-        match &mut client.place {
-            Place::On(stream) if stream.window.is_due(unread) && !stream.is_stopped => {
-                if let Some(trunk) = self.trunks.get_mut(&stream.trunk) {
-                    let out = trunk.output(stream.trunk, &mut self.unflushed);
-                    let read = stream.window.grant(stream.id, unread, out);
-                    self.review_window(id, read);
-                }
-            }
+        match &client.place {
             Place::Closing if unread == 0 => self.close(id),
+            _ if client.routing.mode == Mode::Lanes => self.resume_lanes(id),
+            Place::On(stream) if stream.window.is_due(unread) => self.grant_home(id),
             Place::On(_) | Place::Waiting { .. } | Place::Closing => {}
         }
     }
 
-    /// Widens the window of a client that has read so many bytes, if it was limited by that.
-    fn review_window(&mut self, id: ClientId, read: usize) {
-        let Some(Client { place: Place::On(stream), is_deaf: false, .. }) = self.clients.get(&id)
+    /// Gives a client's own stream the credit that it is due.
+    pub(crate) fn grant_home(&mut self, id: ClientId) {
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        let unread = client.output.bytes().len() + client.routing.waiting_bytes(None);
+        let Place::On(stream @ Stream { is_stopped: false, .. }) = &mut client.place else {
+            return;
+        };
+        let Some(trunk) =
+            self.trunks.get_mut(&stream.trunk).filter(|_| stream.window.is_due(unread))
         else {
             return;
         };
-        let Some(Trunk { growth: Some(growth), streams, output, .. }) =
-            self.trunks.get_mut(&stream.trunk)
-        else {
-            return;
-        };
-        let unread_of =
-            |stream| Some(self.clients.get(streams.get(&stream)?)?.output.bytes().len());
-        if let Some(size) = growth.note_read((stream.id, read), self.now, unread_of, output)
+        let (trunk_id, stream_id) = (stream.trunk, stream.id);
+        let read =
+            stream.window.grant(stream_id, unread, trunk.output(trunk_id, &mut self.unflushed));
+        if !client.is_deaf
+            && let Some(size) = self.widen(trunk_id, stream_id, read)
             && let Some(Client { place: Place::On(stream), .. }) = self.clients.get_mut(&id)
         {
             stream.window.note_resized(size);
         }
+    }
+
+    /// Widens the window of a stream whose client has read so many bytes, if it was limited by that. Returns the new size.
+    pub(crate) fn widen(&mut self, trunk: TrunkId, stream: StreamId, read: usize) -> Option<usize> {
+        let Trunk { growth, streams, lanes, output, .. } = self.trunks.get_mut(&trunk)?;
+        let unread_of = |stream| {
+            let client = self.clients.get(streams.get(&stream).or_else(|| lanes.get(&stream))?)?;
+            let lane = lanes.contains_key(&stream).then_some(trunk);
+            Some(client.output.bytes().len() + client.routing.waiting_bytes(lane))
+        };
+        growth.as_mut()?.note_read((stream, read), self.now, unread_of, output)
     }
 
     /// The client cannot read any more. Its requests still run, as they do on a server.
@@ -252,8 +300,10 @@ impl Proxy {
         self.note_written(id, self.output(id).len());
     }
 
-    fn report_deafness(&mut self, id: ClientId) {
-        if let Some(Client { place: Place::On(stream), is_deaf: true, .. }) = self.clients.get(&id)
+    pub(crate) fn report_deafness(&mut self, id: ClientId) {
+        if let Some(Client { place: Place::On(stream), is_deaf: true, routing, .. }) =
+            self.clients.get(&id)
+            && routing.mode != Mode::Lanes
             && !stream.is_stopped
             && self.trunks.get(&stream.trunk).is_some_and(|it| it.growth.is_some())
         {
@@ -272,6 +322,10 @@ impl Proxy {
         let Place::On(stream) = &mut client.place else { return Ok(()) };
         stream.window.receive(bytes.len())?;
         client.unanswered_since = None;
+        if client.routing.mode == Mode::Lanes {
+            self.take_repeated_reply(id, bytes);
+            return Ok(());
+        }
         let is_first = client.output.bytes().is_empty();
         let taken = match client.is_deaf {
             true => bytes.len(),
@@ -298,7 +352,7 @@ impl Proxy {
 
     /// Counts bytes, and closes the clients that have not read for longest while there are too many.
     #[inline]
-    fn hold(&mut self, bytes: usize) {
+    pub(crate) fn hold(&mut self, bytes: usize) {
         self.held_bytes += bytes;
         while self.held_bytes > self.settings.memory_max {
             let holders = self.clients.iter().filter(|(_, client)| client.held_bytes() > 0);
@@ -367,6 +421,7 @@ impl Proxy {
             has_sent_end: false,
         });
         self.report_deafness(id);
+        self.report_again(id);
         self.feed(id);
     }
 
@@ -394,6 +449,7 @@ impl Proxy {
         id: ClientId,
         remains: Remains<'_>,
     ) -> Result<(), TrunkError> {
+        let home_shard = self.home_shard();
         let Some(client) = self.clients.get_mut(&id) else { return Ok(()) };
         let Place::On(stream @ Stream { is_stopped: true, .. }) = &client.place else {
             return Err(TrunkError("it returns a stream that it has not stopped"));
@@ -401,6 +457,8 @@ impl Proxy {
         let directory =
             leave(self.trunks.get_mut(&stream.trunk), stream).and_then(|it| it.directory.as_ref());
         let home = directory.and_then(|it| it.shard).filter(|_| !stream.is_surplus);
+        let home = home_shard.filter(|_| client.routing.is_unsharded).or(home);
+        client.routing.cancel_probe();
         // Part of what an earlier node has returned may not have been sent yet.
         let rest = std::mem::take(&mut client.returned);
         *client.returned.end() = [remains.unrun, rest.bytes()].concat();
@@ -413,6 +471,7 @@ impl Proxy {
 
     /// Closes a client after the replies that it has got. Its node knows that the stream is over, or is gone.
     pub(crate) fn end_stream(&mut self, id: ClientId) {
+        self.forget_lanes(id);
         let Some(client) = self.clients.get_mut(&id) else { return };
         if let Place::On(stream) = std::mem::replace(&mut client.place, Place::Closing) {
             leave(self.trunks.get_mut(&stream.trunk), &stream);
@@ -420,8 +479,15 @@ impl Proxy {
         self.note_written(id, 0);
     }
 
+    /// The same when the proxy decides that.
+    pub(crate) fn dismiss(&mut self, id: ClientId) {
+        self.frame_on(id, Frame::Close);
+        self.end_stream(id);
+    }
+
     /// Forgets a client at once.
     pub fn close(&mut self, id: ClientId) {
+        self.forget_lanes(id);
         self.frame_on(id, Frame::Close);
         let Some(client) = self.clients.remove(&id) else { return };
         if let Place::On(stream) = &client.place {

@@ -1,10 +1,12 @@
-//! The proxy as a state machine. It understands no command: each client is a stream on a trunk to a node, which serves it like a
-//! connection of its own. It must never know sockets or the clock.
+//! The proxy as a state machine. Each client is a stream on a trunk to a node, which serves it like a connection of its own. Only with
+//! several shards does the proxy read requests, to send them to their owners on further streams (`lanes`). It must never know sockets or the clock.
 //!
-//! The runtime reports what has happened to its sockets, and carries out the [`Action`]s. The proxy keeps no copy of what it has sent,
+//! The runtime reports what has happened to its sockets, and carries out the [`Action`]s. The proxy keeps no copy of what it has sent on
+//! that first stream,
 //! so only a node can let a stream go on elsewhere, by returning the bytes that have not run.
 
 mod clients;
+mod lanes;
 mod nodes;
 mod placement;
 mod silence;
@@ -12,7 +14,7 @@ mod silence;
 mod simulation;
 mod trunks;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use larder_base::address::Address;
 use larder_base::time::Millis;
@@ -21,6 +23,7 @@ pub use larder_forward::trunk::UNSENT_BYTES_MAX;
 use rustc_hash::FxBuildHasher;
 
 use self::clients::Client;
+use self::lanes::Table;
 pub use self::nodes::Failure;
 use self::nodes::Nodes;
 use self::trunks::Trunk;
@@ -76,6 +79,14 @@ pub struct Proxy {
     clients: ByNumber<Client>,
     /// The clients without a stream, the oldest first. Some may have gone.
     waiting: VecDeque<ClientId>,
+    table: Table,
+    /// The clients that have used lanes since their homes were last told, and that moment.
+    active: Vec<ClientId>,
+    reported_at: Millis,
+    /// When all lanes were last looked at.
+    swept_at: Millis,
+    /// The sessions of unsharded databases that are not on the shard of those.
+    abroad: BTreeSet<ClientId>,
     /// The trunks that have got output.
     unflushed: Vec<TrunkId>,
     actions: VecDeque<Action>,
@@ -100,6 +111,11 @@ impl Proxy {
             trunks: BTreeMap::new(),
             clients: ByNumber::default(),
             waiting: VecDeque::new(),
+            table: Table::default(),
+            active: Vec::new(),
+            reported_at: now,
+            swept_at: now,
+            abroad: BTreeSet::new(),
             unflushed: Vec::new(),
             actions: VecDeque::new(),
             last_id: 0,
@@ -119,6 +135,10 @@ impl Proxy {
     /// Does what depends on time. Call it after the sockets were read, so that a pause of this process blames no node.
     pub fn tick(&mut self) {
         self.review_trunks();
+        self.review_table();
+        self.review_lanes();
+        self.report_activity();
+        self.gather_unsharded();
         self.dial();
         self.review_outage();
         self.place_waiting();
@@ -134,6 +154,7 @@ impl Proxy {
     /// Closes each client once all its requests that have run are answered. It can safely repeat the others.
     pub fn drain(&mut self) {
         self.is_draining = true;
+        Vec::from_iter(self.clients.keys().copied()).into_iter().for_each(|id| self.advance(id));
         self.place_waiting();
         self.review_places();
     }

@@ -1,12 +1,12 @@
 //! Which node gets a client, and when a client moves to a better one.
 
 use larder_base::address::Address;
-use larder_base::time::Millis;
 use larder_cluster::NodeId;
-use larder_forward::trunk::proxied::Standing;
+use larder_forward::trunk::proxied::{Directory, Standing};
 use larder_forward::trunk::{STREAMS_MAX, Step};
 
 use crate::clients::{Client, Place, Stream};
+use crate::lanes::Mode;
 use crate::trunks::Trunk;
 use crate::{Action, ClientId, Proxy, TrunkId};
 
@@ -15,8 +15,6 @@ use crate::{Action, ClientId, Proxy, TrunkId};
 const WAIT_MS_MAX: i64 = 6000;
 /// The news of a demotion and of the promotion arrive on different trunks.
 const SETTLED_MS: i64 = 100;
-/// A stream that could not move is asked again after this time.
-const ASK_AGAIN_MS: i64 = 2000;
 /// The clients are balanced for so long after a primary has appeared. Otherwise they keep their IDs.
 const SPREAD_MS: i64 = 5000;
 
@@ -39,13 +37,22 @@ impl Proxy {
         if trunk.is_silent(self.now) || self.is_declared_failed(trunk) {
             return None;
         }
-        let is_remote = !self.settings.zone.is_empty() && directory.zone != self.settings.zone;
+        let is_remote = self.is_remote(directory);
         let (standing, is_remote) = match directory.standing {
             Standing::Owner | Standing::Copy if is_reader => (Standing::Copy, is_remote),
             Standing::Copy => (Standing::Relay, false),
             standing => (standing, false),
         };
         Some(Rank { standing, is_remote, is_spare: self.is_spare(trunk) })
+    }
+
+    pub(crate) fn is_remote(&self, directory: &Directory) -> bool {
+        !self.settings.zone.is_empty() && directory.zone != self.settings.zone
+    }
+
+    /// Whether a trunk is the one for new streams to its node.
+    pub(crate) fn is_usable(&self, trunk: &Trunk) -> bool {
+        self.rank(trunk, false).is_some_and(|rank| !rank.is_spare)
     }
 
     pub(crate) fn review_outage(&mut self) {
@@ -76,7 +83,8 @@ impl Proxy {
         let outage_since = self.outage_since.filter(|_| client.opening.ticket.is_empty());
         let since = outage_since.map_or(*since, |outage| outage.min(*since));
         match self.choose(client.opening.is_reader, *home).filter(has_room) {
-            _ if self.is_draining => self.end_stream(id),
+            // The requests on its lanes are answered first.
+            _ if self.is_draining && client.routing.mode != Mode::Lanes => self.end_stream(id),
             Some((_, trunk)) => self.open(id, trunk),
             None if self.now.since(since) < WAIT_MS_MAX => self.waiting.push_back(id),
             // Job queues take most errors for fatal, but connect again when their server has gone.
@@ -137,7 +145,11 @@ impl Proxy {
         let total: usize = primaries.iter().map(|it| it.streams.len()).sum();
         let share = total.div_ceil(primaries.len().max(1));
         let crowded = primaries.into_iter().filter(|it| it.streams.len() > share + share / 4 + 1);
-        let surplus = crowded.flat_map(|it| self.askable(it, false).take(it.streams.len() - share));
+        let is_free = |(id, _): &(ClientId, _)| {
+            self.clients.get(id).is_some_and(|it| !it.routing.is_unsharded)
+        };
+        let surplus = crowded
+            .flat_map(|it| self.askable(it, false).filter(is_free).take(it.streams.len() - share));
         for id in surplus.map(|(id, _)| id).collect::<Vec<_>>() {
             self.ask(id, Step::Ask, true);
         }
@@ -149,10 +161,11 @@ impl Proxy {
         trunk: &'p Trunk,
         is_reader: bool,
     ) -> impl Iterator<Item = (ClientId, &'p Stream)> {
-        let is_old = |at: Millis| self.now.since(at) >= ASK_AGAIN_MS;
         trunk.streams.values().filter_map(move |id| match self.clients.get(id)? {
-            Client { place: Place::On(stream), opening, .. }
-                if opening.is_reader == is_reader && stream.asked_at.is_none_or(is_old) =>
+            Client { place: Place::On(stream), opening, routing, .. }
+                if opening.is_reader == is_reader
+                    && stream.may_be_asked(self.now)
+                    && !(self.is_draining && routing.mode == Mode::Lanes) =>
             {
                 Some((*id, stream))
             }

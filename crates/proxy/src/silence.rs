@@ -54,6 +54,12 @@ impl Liveness {
     pub fn is_silent(&self, now: Millis) -> bool {
         self.owed_since.is_some_and(|since| now.since(since) >= SILENT_MS)
     }
+
+    /// Whether a client that last asked at that moment has done so after its link was cut, and while other nodes answer.
+    pub fn has_cut_off(&self, asked_at: Option<Millis>) -> bool {
+        self.is_cut
+            && asked_at.zip(self.owed_since).is_some_and(|(at, cut)| at.since(cut) >= TICK_MS)
+    }
 }
 
 impl Proxy {
@@ -97,10 +103,8 @@ impl Proxy {
     /// one. A client that has sent nothing since the cut keeps waiting, because its job or its messages may be under way.
     fn turn_away_from_cut(&mut self, id: TrunkId) {
         let Some(trunk) = self.trunks.get(&id).filter(|it| it.liveness.is_cut) else { return };
-        let Some(cut_at) = trunk.liveness.owed_since else { return };
         let has_asked = |client: &ClientId| {
-            let asked_at = self.clients.get(client).and_then(|it| it.unanswered_since);
-            asked_at.is_some_and(|at| at.since(cut_at) >= TICK_MS)
+            trunk.liveness.has_cut_off(self.clients.get(client).and_then(|it| it.unanswered_since))
         };
         let clients: Vec<ClientId> = trunk.streams.values().copied().filter(has_asked).collect();
         if !clients.is_empty() {
@@ -110,10 +114,7 @@ impl Proxy {
                 clients.len()
             )));
         }
-        for client in clients {
-            self.frame_on(client, Frame::Close);
-            self.end_stream(client);
-        }
+        clients.into_iter().for_each(|client| self.dismiss(client));
     }
 
     /// A node has named its run, so its streams of any other run are gone.
@@ -136,7 +137,7 @@ impl Proxy {
 
     pub(crate) fn drop_failed_nodes(&mut self) {
         self.lose_all(
-            |proxy, trunk| !trunk.streams.is_empty() && proxy.is_declared_failed(trunk),
+            |proxy, trunk| trunk.is_used() && proxy.is_declared_failed(trunk),
             "the cluster has declared it failed",
         );
     }

@@ -166,6 +166,7 @@ impl World {
             shard: None,
             members,
             run: Some(self.nodes[own].run),
+            slots: None,
         }
     }
 

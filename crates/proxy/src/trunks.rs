@@ -36,6 +36,8 @@ pub(crate) struct Trunk {
     pub changed_at: Millis,
     /// The client of each stream.
     pub streams: ByNumber<ClientId>,
+    /// The client of each lane.
+    pub lanes: ByNumber<ClientId>,
     /// Clients that wait for room in the output.
     pub starved: BTreeSet<ClientId>,
     decoder: Decoder,
@@ -52,6 +54,10 @@ pub(crate) struct Trunk {
 impl Trunk {
     pub fn is_silent(&self, now: Millis) -> bool {
         self.liveness.is_silent(now)
+    }
+
+    pub fn is_used(&self) -> bool {
+        !self.streams.is_empty() || !self.lanes.is_empty()
     }
 
     pub fn standing(&self) -> Option<Standing> {
@@ -98,6 +104,7 @@ impl Proxy {
             directory: None,
             changed_at: self.now,
             streams: ByNumber::default(),
+            lanes: ByNumber::default(),
             starved: BTreeSet::new(),
             decoder: Decoder::default(),
             output: Buffer::default(),
@@ -131,7 +138,10 @@ impl Proxy {
         let Some(trunk) = self.trunks.get_mut(&id) else { return };
         trunk.output.consume(count, 2 * WINDOW_BYTES);
         if !trunk.is_full() && (!trunk.starved.is_empty() || !self.waiting.is_empty()) {
-            std::mem::take(&mut trunk.starved).into_iter().for_each(|it| self.feed(it));
+            for client in std::mem::take(&mut trunk.starved) {
+                self.feed(client);
+                self.advance(client);
+            }
             self.place_waiting();
         }
     }
@@ -152,6 +162,13 @@ impl Proxy {
         self.trunks.entry(id).and_modify(|trunk| trunk.liveness.note_arrival(self.now));
         while let Some(trunk) = self.trunks.get_mut(&id) {
             let Some((stream, frame)) = trunk.decoder.next(&mut bytes)? else { break };
+            // The frames of the trunk itself have other numbers in place of a stream.
+            if !matches!(frame, Frame::Ping | Frame::Pong)
+                && let Some(&client) = trunk.lanes.get(&stream)
+            {
+                self.take_lane_frame(client, id, frame)?;
+                continue;
+            }
             // Frames may cross the one with which this side closed the stream.
             match (frame, trunk.streams.get(&stream).copied()) {
                 (Frame::Data(bytes), Some(client)) => self.take_reply(client, bytes, direct)?,
@@ -163,6 +180,11 @@ impl Proxy {
                     if let Some(client) = client {
                         self.take_scripts(client, sources);
                     }
+                }
+                (Frame::Lanes(signal), client) => {
+                    let attachment = trunk.decoder.take_attachment();
+                    client
+                        .map_or(Ok(()), |client| self.take_signal(client, signal, &attachment))?;
                 }
                 (Frame::Move(Step::Stop), Some(client)) => self.confirm_stop(client),
                 (Frame::Move(Step::Done), client) => {
@@ -221,18 +243,20 @@ impl Proxy {
         self.drop_earlier_runs(node, run);
         self.review_members();
         self.drop_failed_nodes();
+        self.review_table();
         self.dial();
         self.review_outage();
         self.place_waiting();
         if standing == Standing::Leaving {
             self.review_places();
+            self.review_lanes();
         }
     }
 
     /// Closes a trunk without streams that is not needed. A node that leaves waits for this.
     pub(crate) fn release_if_unused(&mut self, id: TrunkId) {
         let is_unused = |it: &Trunk| {
-            it.streams.is_empty() && (it.standing() == Some(Standing::Leaving) || self.is_spare(it))
+            !it.is_used() && (it.standing() == Some(Standing::Leaving) || self.is_spare(it))
         };
         if self.trunks.get(&id).is_some_and(is_unused) {
             self.hang_up(id);
@@ -241,7 +265,8 @@ impl Proxy {
 
     /// A trunk has broken. Its clients are closed, as by a server that dies, because nobody knows which requests have run.
     pub fn lose(&mut self, id: TrunkId, reason: &str) {
-        let Some(Trunk { address, streams, .. }) = self.trunks.get(&id) else { return };
+        let Some(Trunk { address, streams, lanes, .. }) = self.trunks.get(&id) else { return };
+        let with_lanes: Vec<ClientId> = lanes.values().copied().collect();
         let clients: Vec<ClientId> = streams.values().copied().collect();
         self.actions.push_back(Action::Warning(format!(
             "Lost the node {address}: {reason}. Clients closed: {}.",
@@ -249,10 +274,13 @@ impl Proxy {
         )));
         clients.into_iter().for_each(|client| self.end_stream(client));
         self.hang_up(id);
+        self.lose_lanes(id, with_lanes);
     }
 
     fn hang_up(&mut self, id: TrunkId) {
-        self.trunks.remove(&id);
+        let starved = self.trunks.remove(&id).map(|trunk| trunk.starved);
+        self.review_table();
+        starved.into_iter().flatten().for_each(|client| self.send_home(client));
         self.actions.push_back(Action::HangUp(id));
     }
 }

@@ -97,6 +97,8 @@ pub struct Node {
     pub messages: Mutex<larder_forward::messages::History>,
     /// Their memory, for readers that must not wait for the lock.
     pub messages_bytes: AtomicUsize,
+    /// Each lane of a proxy holds a copy.
+    pub lanes: Arc<()>,
     /// A proxy has connected, so this node has forwarding clients even without a port for them.
     pub has_met_proxy: AtomicBool,
     /// The bound on the memory that snapshots add.
@@ -201,6 +203,7 @@ impl Node {
                 crate::system::clock::now(),
             )),
             messages_bytes: AtomicUsize::new(0),
+            lanes: Arc::default(),
             has_met_proxy: AtomicBool::new(false),
             budget: Budget::default(),
             long_work: long_work::LongWork::default(),

@@ -17,6 +17,7 @@ mod hangups;
 mod held_pops;
 mod idling;
 mod independent;
+mod lanes;
 mod large_values;
 pub mod limits;
 mod long_requests;
@@ -552,7 +553,7 @@ impl Worker {
         state: &mut MutexGuard<'_, WorkerState>,
         client: Box<Client>,
     ) -> u64 {
-        if !client.connection.is_node_stream() {
+        if client.connection.is_counted() {
             state.stats.connections += 1;
             self.server.reports.note_arrived(self.number);
         }
@@ -637,7 +638,7 @@ impl Worker {
     }
 
     fn close(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
-        if self.release(state, token).is_some_and(|client| !client.connection.is_node_stream()) {
+        if self.release(state, token).is_some_and(|client| client.connection.is_counted()) {
             self.server.node.connected.open.fetch_sub(1, Ordering::AcqRel);
         }
     }
@@ -670,13 +671,14 @@ impl Worker {
         token: u64,
     ) -> Option<Box<Client>> {
         let mut client = state.remove(token)?;
-        if !client.session.is_gone() && !client.connection.is_node_stream() {
+        if !client.session.is_gone() && client.connection.is_counted() {
             self.server.reports.note_left(self.number);
         }
         if let Some(tally) = &mut self.busy_clients {
             tally.count(&mut client.session, false);
         }
         client.connection.deregister(&self.reactor);
+        lanes::report_halt(&client);
         if let Some(Multiplexed::Trunk(trunk)) = &client.connection.multiplexed {
             self.trunks.close(trunk);
             self.server.node.connected.proxies.lock().remove(&trunk.number);

@@ -4,8 +4,8 @@ use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_protocol::{Value, encode_command};
 
-use super::loss::OVERTAKEN;
 use super::{Answered, BYTES_WANTED, Directory, Progress, Queue, State, Ticket, WINDOW_MAX};
+use crate::frame::OVERTAKEN;
 use crate::frame::{error, is_error};
 use crate::join::Join;
 use crate::part::{Kind, Watched};

@@ -10,8 +10,6 @@ use super::{Place, Progress, Queue, State, Ticket};
 use crate::frame::{UNCERTAIN, error};
 use crate::part::LinkId;
 
-pub(super) const OVERTAKEN: &str = "TRYAGAIN The key's owner has changed, and a later request of this connection for the same key may have run first";
-
 /// What became of a part whose link was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lost {

@@ -4,7 +4,7 @@
 
 use larder_base::address::Address;
 use larder_base::bytes::{Malformed, Reader, put_bytes, put_list, put_varint};
-use larder_cluster::NodeId;
+use larder_cluster::{NodeId, SlotSet};
 
 use super::WINDOW_BYTES;
 
@@ -61,6 +61,8 @@ pub struct Directory {
     pub members: Vec<Member>,
     /// A number that is new after each start of that node. Release 0.8 sends none, and must get no [upgrade](super::Frame::Upgrade).
     pub run: Option<u64>,
+    /// The slots for which it takes [lanes](super::lanes), as their owner or with its copy; `None` with one shard.
+    pub slots: Option<SlotSet>,
 }
 
 /// One node of a [`Directory`].
@@ -122,6 +124,8 @@ impl Directory {
             put_varint(out, member.is_failed.into());
         });
         out.extend(self.run.into_iter().flat_map(u64::to_be_bytes));
+        let bitmap = self.slots.as_ref().map(SlotSet::to_bitmap);
+        self.run.iter().for_each(|_| put_bytes(&mut out, bitmap.as_ref().map_or(&[], |it| it)));
         out
     }
 
@@ -145,6 +149,7 @@ impl Directory {
                 })
             })?,
             run: reader.u64_be().ok(),
+            slots: reader.bytes().ok().and_then(SlotSet::from_bitmap),
         })
     }
 }
@@ -179,7 +184,7 @@ mod tests {
             let id = NodeId::random(&mut Rng::new(seed));
             let members = vec![Member { id, address: Address::new(&text, port), is_failed: true }];
             let directory =
-                Directory { standing: Standing::Doubtful, zone: text, shard: Some(id), members, run: Some(seed) };
+                Directory { standing: Standing::Doubtful, zone: text, shard: Some(id), members, run: Some(seed), slots: (port > 9999).then(SlotSet::all) };
             let mut encoded = directory.encode();
             prop_assert_eq!(Directory::decode(&encoded), Ok(directory));
             *place.get_mut(&mut encoded) = byte;

@@ -1,10 +1,12 @@
 //! The owner's end of a trunk. To the worker that serves it, each stream behaves like a non-blocking socket.
 
+mod lanes;
 mod stopping;
 
 use std::collections::{HashMap, VecDeque};
 
 use larder_base::time::Millis;
+use larder_cluster::NodeId;
 use rustc_hash::FxBuildHasher;
 
 use self::stopping::{OfProxy, Stopped};
@@ -46,6 +48,8 @@ pub struct Readiness {
     pub unblock: Option<Unblock>,
     /// The proxy wants it stopped: [`Step::Ask`] or [`Step::Insist`].
     pub wish: Option<Step>,
+    /// [`Streams::take_lane_news`] has something.
+    pub has_lane_news: bool,
 }
 
 #[derive(Default)]
@@ -66,6 +70,10 @@ struct Stream {
     has_given_up: bool,
     /// The proxy wants no more replies.
     is_deaf: bool,
+    is_lane: bool,
+    is_probed: bool,
+    /// The nodes that its client has written to on lanes, if it has used any since the last look.
+    activity: Option<Vec<NodeId>>,
     opening: Option<Box<(Vec<u8>, Sources)>>,
     wish: Option<Step>,
     /// See [`Streams::pause`].
@@ -158,6 +166,7 @@ impl Streams {
                 Frame::Move(Step::Confirm) => self.take_confirmation(id)?,
                 Frame::Upgrade(round_trip_us) => self.take_upgrade(round_trip_us)?,
                 Frame::Scripts => self.take_scripts()?,
+                Frame::Lanes(signal) => self.take_signal(id, signal)?,
                 _ => self.take(id, frame)?,
             }
         }
@@ -216,6 +225,7 @@ impl Streams {
             | Frame::Resize(_)
             | Frame::Deaf
             | Frame::Scripts
+            | Frame::Lanes(_)
             | Frame::Ping
             | Frame::Pong
             | Frame::AnswersPings
@@ -259,6 +269,7 @@ impl Streams {
                 is_cancelled: stream.is_cancelled,
                 unblock: stream.unblock.take(),
                 wish: stream.wish.take(),
+                has_lane_news: stream.is_probed || stream.activity.is_some(),
             });
         }
     }

@@ -100,7 +100,7 @@ proptest! {
 proptest! {
     #[test]
     fn any_frames_have_the_same_effect_wherever_they_are_cut(
-        frames in proptest::collection::vec((0..3u64, 0..15u8, 0..20u32), 0..12),
+        frames in proptest::collection::vec((0..3u64, 0..16u8, 0..20u32), 0..12),
         step in 1..30usize,
     ) {
         let mut bytes = Vec::new();

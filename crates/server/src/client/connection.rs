@@ -182,6 +182,12 @@ impl Connection {
         matches!(&self.multiplexed, Some(Multiplexed::Stream(it)) if it.trunk.proxy.is_none())
     }
 
+    /// Whether it counts as a client of this node. The client behind a node's stream or a lane is counted where its session is.
+    #[inline]
+    pub fn is_counted(&self) -> bool {
+        !matches!(&self.multiplexed, Some(Multiplexed::Stream(it)) if it.is_lane || it.trunk.proxy.is_none())
+    }
+
     /// Its stream, if it comes through a proxy.
     #[inline]
     pub fn proxied(&self) -> Option<&TrunkStream> {

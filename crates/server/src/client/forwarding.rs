@@ -50,6 +50,14 @@ pub struct Forwarding {
     pub scripts: Vec<ScriptDigest>,
     /// The subscriptions that it has brought along, until they are in force.
     pub arriving: Option<Box<Listening>>,
+    /// Its proxy was told that it may split the session's writes among lanes.
+    pub may_split_writes: bool,
+    /// Its proxy was told that the session belongs on the shard of the unsharded databases.
+    pub is_sent_home: bool,
+    /// A lane holds a copy of the pointer by which the node counts them.
+    pub lane: Option<Arc<()>>,
+    /// The bytes that a lane had replied when it met a request that it could not run.
+    pub halted_at: Option<u64>,
 }
 
 impl Forwarding {

@@ -61,6 +61,8 @@ pub struct Session {
     pub sender: Option<Box<Sender>>,
     /// It comes through a proxy.
     pub is_proxied: bool,
+    /// It is a lane of such a client, and runs only requests for this node's slots.
+    pub is_lane: bool,
     /// Which requests its port takes.
     pub port: PortRole,
     /// The user, and how far the client has authenticated.
@@ -471,6 +473,7 @@ impl Session {
             stream: None,
             sender: None,
             is_proxied: false,
+            is_lane: false,
             port: PortRole::General,
             login: Login {
                 user: None,
@@ -643,6 +646,7 @@ impl Session {
     /// Whether the other end is neither a server, nor the status page, nor a running `larder cluster` command.
     pub fn is_application(&self) -> bool {
         self.via != Via::Link
+            && !self.is_lane
             && self.replication.role == Role::Client
             && self.modes.operator.is_none()
             && self.name != larder_http::CLIENT_NAME.as_bytes()

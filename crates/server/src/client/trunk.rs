@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use larder_base::bytes::Exactly;
 use larder_base::time::Millis;
+use larder_cluster::NodeId;
+use larder_forward::trunk::lanes::Signal;
 use larder_forward::trunk::pings::Pings;
 use larder_forward::trunk::scripts::{Digest, Sources};
 use larder_forward::trunk::served::{Readiness, Streams};
@@ -153,6 +155,11 @@ impl Trunk {
         self.streams.lock().count()
     }
 
+    /// The same without lanes.
+    pub fn client_count(&self) -> usize {
+        self.streams.lock().client_count()
+    }
+
     /// Looks at the state of its pings.
     pub fn pings<R>(&self, look: impl FnOnce(&Pings) -> R) -> R {
         look(&self.streams.lock().pings)
@@ -178,8 +185,9 @@ impl Trunk {
 
     /// The next stream that needs a client.
     pub fn accept(self: &Arc<Self>) -> Option<TrunkStream> {
-        let id = self.streams.lock().accept()?;
-        Some(TrunkStream { trunk: Arc::clone(self), id })
+        let mut streams = self.streams.lock();
+        let id = streams.accept()?;
+        Some(TrunkStream { trunk: Arc::clone(self), id, is_lane: streams.is_lane(id) })
     }
 
     /// The next stream that has changed.
@@ -218,6 +226,8 @@ pub struct TrunkStream {
     pub trunk: Arc<Trunk>,
     /// The number that the entry node has given it.
     pub id: StreamId,
+    /// It is a further stream of a proxy's client, whose home is counted and listed.
+    pub is_lane: bool,
 }
 
 impl TrunkStream {
@@ -261,6 +271,22 @@ impl TrunkStream {
     /// See [`Streams::has_given_up`].
     pub fn has_given_up(&self) -> bool {
         self.trunk.streams.lock().has_given_up(self.id)
+    }
+
+    /// See [`Streams::take_lane_news`].
+    pub fn take_lane_news(&self) -> (bool, Option<Vec<NodeId>>) {
+        self.trunk.streams.lock().take_lane_news(self.id)
+    }
+
+    /// See [`Streams::is_drained`].
+    pub fn is_drained(&self) -> bool {
+        self.trunk.streams.lock().is_drained(self.id)
+    }
+
+    /// See [`Streams::signal`].
+    pub fn signal(&self, signal: Signal, attachment: &[u8]) {
+        self.trunk.streams.lock().signal(self.id, signal, attachment);
+        self.trunk.put_on_agenda();
     }
 
     /// See [`Streams::pause`].

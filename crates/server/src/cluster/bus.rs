@@ -423,10 +423,14 @@ impl Bus {
             }
             Action::CountMessages { from, base, last } => {
                 let table = server.cluster().table();
-                server.node().change_messages(|history| {
+                let has_restarted = server.node().change_messages(|history| {
                     history.retain(|id| table.node(id).is_some());
-                    history.note_count(from, base, last, now());
+                    history.note_count(from, base, last, now())
                 });
+                // The clients that write to it on lanes need no link from here, whose end would tell.
+                if has_restarted {
+                    server.cluster().losses.note_disconnection(from);
+                }
             }
             Action::Log(level, line) => match level {
                 LogLevel::Debug => {

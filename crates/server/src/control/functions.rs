@@ -1,41 +1,19 @@
 //! FUNCTION and FCALL. The libraries are `crate::node::functions`; a function runs as a script does.
 
-use larder_commands::rules::{Merge, Replay, Route, Rules, ScriptForm, Special};
-use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
+use larder_commands::rules::{Merge, Replay, Route, Rules, Special};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, scripts};
 
-use super::scripting::{EVAL, EVAL_RO, eval, forget_old_libraries, kill};
+use super::scripting::{eval, forget_old_libraries, kill};
 use super::{bad_subcommand, named};
 use crate::dispatch::listings;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::durability::record;
 use crate::node::functions::FunctionRegistry;
 
-const CALL: &str = "function numkeys [key [key ...]] [arg [arg ...]]";
-const CALL_COST: &str = "Depends on the function that is executed.";
-
 /// The rows.
 pub const COMMANDS: &[ControlCommand] = &[
-    ControlCommand::new(
-        Command {
-            name: "fcall",
-            since: "7.0.0",
-            complexity: CALL_COST,
-            summary: "Runs a function from a loaded library.",
-            usage: CALL,
-            ..EVAL.with(Rules::at(Route::Owner).script(ScriptForm::Function))
-        },
-        eval,
-    ),
-    ControlCommand::new(
-        Command {
-            name: "fcall_ro",
-            complexity: CALL_COST,
-            summary: "Runs a function that only reads.",
-            usage: CALL,
-            ..EVAL_RO.with(Rules::at(Route::Owner).script(ScriptForm::Function))
-        },
-        eval,
-    ),
+    ControlCommand::new(scripts::FCALL, eval),
+    ControlCommand::new(scripts::FCALL_RO, eval),
     ControlCommand::sometimes_exclusive(
         Command {
             name: "function",

@@ -17,7 +17,7 @@ use larder_base::number::parse_i64;
 use larder_base::rng::Rng;
 use larder_commands::cost::Cost;
 use larder_commands::rules::{Forwarding, Merge, Route, Rules, ScriptForm, Special};
-use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, KeySpec};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, scripts};
 use larder_protocol::Reply;
 use larder_script::{
     Arguments, Cause, Extent, FunctionInfo, Library, Reach, Script, ScriptDigest, ScriptFlags,
@@ -48,75 +48,12 @@ const SAID_BYTES_KEPT: usize = 4 * KIB;
 
 const NO_SCRIPT: CommandError = CommandError::text("NOSCRIPT No matching script. Please use EVAL.");
 
-/// What all commands that run code have in common.
-pub const EVAL: Draft = Command {
-    arity: -3,
-    since: "2.6.0",
-    flags: Flags::NOSCRIPT
-        .or(Flags::STALE)
-        .or(Flags::SKIP_MONITOR)
-        .or(Flags::NO_MANDATORY_KEYS)
-        .or(Flags::MAY_REPLICATE)
-        .or(Flags::MOVABLE_KEYS),
-    keys: &[KeySpec::numkeys(2, "RW access update")],
-    complexity: "Depends on the script that is executed.",
-    usage: "script numkeys [key [key ...]] [arg [arg ...]]",
-    ..Command::control(Group::Scripting)
-};
-
-/// The same for those whose code may not write.
-pub const EVAL_RO: Draft = Command {
-    since: "7.0.0",
-    flags: Flags::NOSCRIPT
-        .or(Flags::STALE)
-        .or(Flags::SKIP_MONITOR)
-        .or(Flags::NO_MANDATORY_KEYS)
-        .or(Flags::READONLY)
-        .or(Flags::MOVABLE_KEYS),
-    keys: &[KeySpec::numkeys(2, "RO access")],
-    ..EVAL
-};
-
-const BY_SOURCE: Rules = Rules::at(Route::Owner).script(ScriptForm::Source);
-
-const BY_DIGEST: &str = "sha1 numkeys [key [key ...]] [arg [arg ...]]";
-
 /// The rows.
 pub const COMMANDS: &[ControlCommand] = &[
-    ControlCommand::new(
-        Command {
-            name: "eval",
-            summary: "Runs a Lua script.",
-            ..EVAL.with(BY_SOURCE.forwarding(Forwarding::SuppliesSourceFor("evalsha")))
-        },
-        eval,
-    ),
-    ControlCommand::new(
-        Command {
-            name: "eval_ro",
-            summary: "Runs a Lua script that only reads.",
-            ..EVAL_RO.with(BY_SOURCE.forwarding(Forwarding::SuppliesSourceFor("evalsha_ro")))
-        },
-        eval,
-    ),
-    ControlCommand::new(
-        Command {
-            name: "evalsha",
-            summary: "Runs a cached Lua script, given its SHA-1 digest.",
-            usage: BY_DIGEST,
-            ..EVAL.with(Rules::at(Route::Owner).script(ScriptForm::Digest))
-        },
-        eval,
-    ),
-    ControlCommand::new(
-        Command {
-            name: "evalsha_ro",
-            summary: "Runs a cached Lua script that only reads, given its SHA-1 digest.",
-            usage: BY_DIGEST,
-            ..EVAL_RO.with(Rules::at(Route::Owner).script(ScriptForm::Digest))
-        },
-        eval,
-    ),
+    ControlCommand::new(scripts::EVAL, eval),
+    ControlCommand::new(scripts::EVAL_RO, eval),
+    ControlCommand::new(scripts::EVALSHA, eval),
+    ControlCommand::new(scripts::EVALSHA_RO, eval),
     ControlCommand::new(
         Command {
             name: "script",

@@ -115,7 +115,7 @@ fn charge(server: &Server, session: &mut Session, purpose: Purpose) -> Result<bo
     else {
         return Ok(true);
     };
-    let has_place = meter.take_place();
+    let has_place = session.is_lane || meter.take_place();
     if !has_place
         && purpose != Purpose::Login
         && (purpose == Purpose::Work || !server.users.may_be_node(user, &server.node.config()))

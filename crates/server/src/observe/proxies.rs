@@ -43,7 +43,7 @@ fn proxies(snapshot: &Snapshot<'_>) -> Vec<(String, usize)> {
             PeerAddr::Unix(_) => "localhost".to_owned(),
         };
         let name = [trunk.proxy.as_deref().unwrap_or_default(), b"@", host.as_bytes()].concat();
-        *counts.entry(escape(&name)).or_default() += trunk.count();
+        *counts.entry(escape(&name)).or_default() += trunk.client_count();
     }
     counts.into_iter().collect()
 }

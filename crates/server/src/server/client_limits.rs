@@ -215,6 +215,7 @@ impl Limits {
             && !client.connection.charge.is_waiting()
             && client.connection.replies.is_empty()
             && client.session.via != Via::Link
+            && !client.session.is_lane
             && client.session.subscription_count() == 0
             && !client.session.modes.monitor
             && now.since(client.session.active) > self.idle_ms

@@ -3,17 +3,20 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use larder_base::Slot;
 use larder_base::address::Address;
 use larder_base::hash::KeyHasher;
 use larder_base::time::Millis;
+use larder_cluster::SlotSet;
 use larder_cluster::bus::ClusterSecret;
 use larder_cluster::replication::Offset;
-use larder_cluster::routing::{ClusterState, DownReason, RoutingNode};
+use larder_cluster::routing::{ClusterState, DownReason, RoutingNode, RoutingTable};
 use larder_forward::messages::Heard;
 use larder_forward::ticket::{self, Ticket};
+use larder_forward::trunk::lanes::Signal;
 use larder_forward::trunk::proxied::{Directory, Member, Opening, Standing};
 use larder_forward::trunk::scripts::Sources;
-use larder_forward::written::Written;
+use larder_forward::written::{Unconfirmed, Written};
 use larder_net::PeerAddr;
 use larder_protocol::reply::Version;
 use larder_script::{Script, ScriptDigest};
@@ -22,7 +25,7 @@ use larder_store::DbIndex;
 use super::Server;
 use super::drain::course::Scope;
 use super::moving_subscribers::{are_allowed, listening_of};
-use crate::client::connection::{Client, Service};
+use crate::client::connection::{Admitted, Client, Service};
 use crate::client::dialect::{Audience, Library};
 use crate::client::forwarding::Forwarding;
 use crate::client::session::Session;
@@ -62,6 +65,7 @@ impl Server {
             zone: me.map(|it| it.zone.clone()).unwrap_or_default(),
             shard: me.and_then(|it| it.shard),
             members: table.nodes.iter().map(member).collect(),
+            slots: lane_slots(&table, standing),
             run: Some(KeyHasher::new(0, 0).hash(self.run_id.as_bytes())),
         }
     }
@@ -70,18 +74,13 @@ impl Server {
     pub(super) fn client_of_proxy(&self, stream: TrunkStream, now: Millis) -> Option<Client> {
         let (opening, sources) = stream.take_opening();
         let opening = Opening::decode(&opening).ok()?;
-        let socket = Arc::clone(&stream.trunk.socket);
         let service = if opening.is_reader { Service::Reader } else { Service::Forwarding };
-        let admitted = self.admit_peer(socket.peer(), service, |line| drop(stream.write(line)))?;
-        let mut client = self.client_over(socket, admitted, now);
-        let Client { connection, session } = &mut client;
-        if let PeerAddr::Tcp(address) = &mut session.remote.address {
-            address.set_port(opening.port);
+        if stream.is_lane {
+            return self.client_of_lane(stream, &opening, service, now);
         }
-        session.is_proxied = true;
-        connection.multiplexed = Some(Multiplexed::Stream(stream));
-        // Only a shutdown drains it. After a demotion, the proxy decides.
-        connection.forwarding.presence = Some(self.shutdown.drain.presence());
+        let admitted =
+            self.admit_peer(stream.trunk.socket.peer(), service, |line| drop(stream.write(line)))?;
+        let mut client = self.client_on(stream, &opening, admitted, now);
         if !opening.ticket.is_empty()
             && let Err(reason) = self.resume(&mut client, &opening.ticket, &sources, now)
         {
@@ -91,6 +90,83 @@ impl Server {
             return None;
         }
         Some(client)
+    }
+
+    /// A lane needs no place among the clients, because its home has one. Each node's clients may have one here.
+    fn client_of_lane(
+        &self,
+        stream: TrunkStream,
+        opening: &Opening,
+        service: Service,
+        now: Millis,
+    ) -> Option<Client> {
+        let admitted = Admitted {
+            id: self.node.connected.next_id(),
+            unauthenticated: self.protected.load(Ordering::Acquire),
+            service,
+            refusal: None,
+            has_given_up: false,
+        };
+        let mut client = self.client_on(stream, opening, admitted, now);
+        client.session.is_lane = true;
+        client.connection.unauthenticated = false;
+        client.connection.forwarding.lane = Some(Arc::clone(&self.node.lanes));
+        let lanes_max =
+            self.maxclients.load(Ordering::Relaxed).saturating_mul(self.cluster.table().shards);
+        let is_admitted = Arc::strong_count(&self.node.lanes) <= lanes_max.saturating_add(1)
+            && self.resume(&mut client, &opening.ticket, &Sources::default(), now).is_ok()
+            && client.session.login.authenticated;
+        if !is_admitted {
+            client.connection.proxied()?.signal(Signal::Halt, &[]);
+        }
+        is_admitted.then_some(client)
+    }
+
+    fn client_on(
+        &self,
+        stream: TrunkStream,
+        opening: &Opening,
+        admitted: Admitted,
+        now: Millis,
+    ) -> Client {
+        let mut client = self.client_over(Arc::clone(&stream.trunk.socket), admitted, now);
+        let Client { connection, session } = &mut client;
+        if let PeerAddr::Tcp(address) = &mut session.remote.address {
+            address.set_port(opening.port);
+        }
+        session.is_proxied = true;
+        connection.multiplexed = Some(Multiplexed::Stream(stream));
+        // Only a shutdown drains it. After a demotion, the proxy decides.
+        connection.forwarding.presence = Some(self.shutdown.drain.presence());
+        client
+    }
+
+    /// The ticket that opens a session's lanes, and its [digest](Ticket::session_digest); `None` if it cannot be signed.
+    pub fn lane_ticket(&self, session: &Session, now: Millis) -> Option<(Vec<u8>, u64)> {
+        let ticket = self.bare_ticket(session, now)?;
+        Some((ticket.seal(self.ticket_secret().as_ref())?, ticket.session_digest()))
+    }
+
+    /// A session without its scripts, writes and subscriptions.
+    fn bare_ticket(&self, session: &Session, now: Millis) -> Option<Ticket> {
+        let needs_login =
+            session.username() != larder_acl::DEFAULT || self.protected.load(Ordering::Acquire);
+        let is_resp3 = session.version == Version::Resp3;
+        let modes = &session.modes;
+        Some(Ticket {
+            issued: now,
+            user: (session.login.authenticated && needs_login).then(|| session.username().to_vec()),
+            db: session.db.0,
+            switches: [is_resp3, modes.no_touch, modes.no_evict, modes.reads_here, modes.redirects],
+            names: [&session.name, &session.lib.0, &session.lib.1].map(Vec::clone),
+            scripts: Vec::new(),
+            origin: self.cluster.table().myself()?.id,
+            shard: None,
+            last_write: None,
+            unconfirmed: Unconfirmed::default(),
+            digests: Vec::new(),
+            listening: None,
+        })
     }
 
     /// The signed state of a session, and the scripts that travel beside it; `None` if it cannot move. A subscriber has `heard`
@@ -109,25 +185,17 @@ impl Server {
         }
         let shares = connection.proxied()?.trunk.is_upgraded() && self.all_read_long_tickets();
         let enclosed = if shares { Vec::new() } else { std::mem::take(&mut shared) };
-        let (table, part, modes) = (self.cluster.table(), &session.replication, &session.modes);
+        let (table, part) = (self.cluster.table(), &session.replication);
         let me = table.myself()?;
-        let needs_login =
-            session.username() != larder_acl::DEFAULT || self.protected.load(Ordering::Acquire);
-        let is_resp3 = session.version == Version::Resp3;
         let last_write = part.last_write(self.replication.state().history.id, me.shard);
         let ticket = Ticket {
-            issued: now,
-            user: (session.login.authenticated && needs_login).then(|| session.username().to_vec()),
-            db: session.db.0,
-            switches: [is_resp3, modes.no_touch, modes.no_evict, modes.reads_here, modes.redirects],
-            names: [&session.name, &session.lib.0, &session.lib.1].map(Vec::clone),
             scripts: enclosed.iter().map(|it| it.source().to_vec()).collect(),
-            origin: me.id,
             shard: last_write.and_then(|it| it.shard),
             last_write: last_write.map(|it| it.position),
             unconfirmed: part.written.export(part.last_write_end, me.id, &self.cluster.losses, now),
             digests: shared.iter().map(|it| it.digest().digits()).collect(),
             listening: listening_of(session, heard),
+            ..self.bare_ticket(session, now)?
         };
         Some((ticket.seal(self.ticket_secret().as_ref())?, shared))
     }
@@ -229,4 +297,18 @@ impl Server {
         }
         Ok(())
     }
+}
+
+/// The slots whose requests a lane gets answered here. With one shard, a client's own stream is as good.
+fn lane_slots(table: &RoutingTable, standing: Standing) -> Option<SlotSet> {
+    let mut slots = match standing {
+        _ if table.shards < 2 => return None,
+        Standing::Owner => table.own_slots.difference(&table.frozen),
+        Standing::Copy => (0..).map_while(Slot::new).filter(|it| table.is_copied(*it)).collect(),
+        Standing::Relay | Standing::Uncovered | Standing::Doubtful | Standing::Leaving => {
+            return None;
+        }
+    };
+    table.migrating.keys().copied().filter_map(Slot::new).for_each(|slot| _ = slots.remove(slot));
+    Some(slots)
 }

@@ -40,7 +40,7 @@ impl Clients {
         if client.session.is_gone() {
             return;
         }
-        self.connected += usize::from(!client.connection.is_some_and(Connection::is_node_stream));
+        self.connected += usize::from(client.connection.is_none_or(Connection::is_counted));
         self.applications += usize::from(client.session.is_application());
         self.blocked += usize::from(client.is_blocked());
         if let Some(waiter) = &client.session.waiting {

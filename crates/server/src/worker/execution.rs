@@ -362,7 +362,11 @@ impl Worker {
             Some(multi) => entry.is_exec && multi.plan.has_scripts,
             None => entry.runs_scripts,
         };
-        let outcome = if parsed.entry.is_some_and(runs_scripts) {
+        let outcome = if let Some(entry) = parsed.entry.filter(|entry| runs_scripts(*entry)) {
+            if client.session.is_lane && self.lacks_script(entry, args) {
+                super::lanes::halt(&mut client);
+                return Some((client, Ran::Forwarded));
+            }
             self.run_script(state, (&mut client, token), (parsed, batch), args)
         } else {
             let mut runner = self.runner(state, &mut client.connection);

@@ -54,6 +54,13 @@ impl Worker {
         let Some(entry) = self.server.node.engine.registry.find(args.at(0)) else {
             unreachable!("only a known command is forwarded")
         };
+        if client.session.is_lane {
+            super::lanes::halt(client);
+            return Ran::Forwarded;
+        }
+        if client.session.is_proxied {
+            self.note_second_hop(client);
+        }
         note_script(client, entry, args);
         let lent = (&mut state.stats, self.rng.next_u64());
         match self.forwarder.forward(turn!(self), (client, token), (entry, args), lent) {
@@ -235,7 +242,7 @@ impl Worker {
 /// Remembers the script that a request of a proxy's client names, if it names one.
 #[inline]
 fn note_script(client: &mut Client, entry: Entry, args: Args<'_>) {
-    if !client.session.is_proxied || entry.control.is_none() {
+    if !client.session.is_proxied || entry.control.is_none() || client.session.is_lane {
         return;
     }
     let digest = match entry.command.rules.script {

@@ -38,6 +38,8 @@ pub(super) struct Proxied {
     moving: BTreeMap<u64, (Step, Millis)>,
     /// The subscribers that wait for such messages, and since when.
     arriving: Vec<(u64, Millis)>,
+    /// The homes whose proxies wait to hear whether they may use lanes, and since when.
+    pub probed: Vec<(u64, Millis)>,
     /// The worker has read its mailbox since this was cleared.
     pub has_new_mail: bool,
 }
@@ -70,6 +72,9 @@ impl Worker {
             for trunk in self.trunks.of_proxies() {
                 trunk.announce(self.server.directory_for(trunk).encode());
             }
+        }
+        if !self.proxied.probed.is_empty() {
+            self.answer_probes(state);
         }
         if !self.proxied.arriving.is_empty() {
             self.subscribe_arrivals(state);
@@ -165,7 +170,7 @@ impl Worker {
     }
 
     /// Whether a client hears of what this node itself does, which ends with its demotion.
-    fn observes_node(&self, session: &Session) -> bool {
+    pub(super) fn observes_node(&self, session: &Session) -> bool {
         session.tracker.is_some()
             || session.modes.monitor
             || self.server.node.engine.tracking.is_target(session.id)
@@ -196,6 +201,10 @@ impl Worker {
         (wish, since): (Step, Millis),
         heard: Option<&Heard>,
     ) -> Progress {
+        // Its proxy closes a lane that it no longer needs.
+        if client.session.is_lane {
+            return Progress::Stays;
+        }
         if self.is_bound_here(&client.session) {
             return match wish {
                 Step::Insist => self.keep_or_close(client, token, since),
@@ -273,7 +282,7 @@ impl Worker {
 }
 
 /// Whether a ticket can hold all that the session's next request may depend on.
-fn has_portable_state(session: &Session) -> bool {
+pub(super) fn has_portable_state(session: &Session) -> bool {
     let modes = &session.modes;
     session.multi.is_none()
         && session.watches.changed.is_none()
@@ -285,7 +294,7 @@ fn has_portable_state(session: &Session) -> bool {
 }
 
 /// Whether all replies that this node has made are sent, and no request has run in part.
-fn is_between_requests(Client { connection, session }: &Client) -> bool {
+pub(super) fn is_between_requests(Client { connection, session }: &Client) -> bool {
     let has_not_begun = |wait| matches!(wait, Wait::Pause | Wait::Rate | Wait::Forwarded);
     session.unsent() == 0
         && !session.delivery.overflown

@@ -195,8 +195,16 @@ impl Worker {
     }
 
     fn on_readiness(&mut self, state: &mut MutexGuard<'_, WorkerState>, readiness: Readiness) {
-        let Readiness { token, has_input, has_ended, has_room, is_cancelled, unblock, wish } =
-            readiness;
+        let Readiness {
+            token,
+            has_input,
+            has_ended,
+            has_room,
+            is_cancelled,
+            unblock,
+            wish,
+            has_lane_news,
+        } = readiness;
         // A client that runs a slow script is watched again when it returns.
         let Some(client) = state.client(token) else {
             if has_ended || is_cancelled {
@@ -206,6 +214,9 @@ impl Worker {
         };
         if is_cancelled {
             return self.close(state, token);
+        }
+        if has_lane_news {
+            self.take_lane_news(client, token);
         }
         if let Some(step) = wish {
             self.proxied.ask(token, step, self.now);

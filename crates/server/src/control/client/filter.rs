@@ -147,9 +147,13 @@ impl<'a> Filter<'a> {
         Ok(())
     }
 
-    /// Whether a connection is meant.
+    /// Whether a connection is meant. A lane never is, because it begins and ends with its client's own stream.
     pub fn has(&self, client: ClientView<'_>, now: Millis) -> bool {
-        self.conditions.iter().all(|(wanted, condition)| condition.holds(client, now) == *wanted)
+        !client.session.is_lane
+            && self
+                .conditions
+                .iter()
+                .all(|(wanted, condition)| condition.holds(client, now) == *wanted)
     }
 }
 

@@ -465,6 +465,7 @@ impl Channel {
             | Frame::Resize(_)
             | Frame::Deaf
             | Frame::Scripts
+            | Frame::Lanes(_)
             | Frame::GivenUp => {
                 return Err(TrunkError("a frame is out of place").into());
             }
