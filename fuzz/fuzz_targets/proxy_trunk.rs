@@ -43,6 +43,7 @@ fuzz_target!(|bytes: &[u8]| {
         shard: None,
         members: vec![],
         run: Some(1),
+        slots: None,
     };
     let mut greeting = Buffer::default();
     attach(&directory.encode(), &mut greeting);

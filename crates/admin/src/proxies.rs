@@ -34,4 +34,17 @@ impl Survey {
         }
         sums
     }
+
+    /// The share of the requests that a node has forwarded, from 0 to 1, since the nodes' starts. Those of cluster clients do not count.
+    #[must_use]
+    pub fn second_hop_share(&self) -> Option<f64> {
+        let infos = self.states.values().filter_map(|state| state.info.as_ref());
+        let counts = infos.filter_map(|info| {
+            info.number("forwarded_requests").zip(info.number("unforwarded_requests"))
+        });
+        let (forwarded, local) = counts.fold((0.0, 0.0), |sum, (forwarded, local)| {
+            (sum.0 + forwarded as f64, sum.1 + local as f64)
+        });
+        (forwarded + local > 0.0).then(|| forwarded / (forwarded + local))
+    }
 }

@@ -22,6 +22,7 @@ struct Report<'a> {
     nodes: Vec<NodeReport<'a>>,
     moves: Vec<MoveReport<'a>>,
     proxies: BTreeMap<&'a str, u64>,
+    second_hop_share: Option<f64>,
 }
 
 #[derive(Serialize)]
@@ -85,6 +86,7 @@ impl Serialize for Survey {
             nodes: layout.nodes.iter().map(|member| node(self, member)).collect(),
             moves: moves.collect(),
             proxies: self.proxies(),
+            second_hop_share: self.second_hop_share(),
         }
         .serialize(serializer)
     }

@@ -2,8 +2,7 @@
 //! several shards does the proxy read requests, to send them to their owners on further streams (`lanes`). It must never know sockets or the clock.
 //!
 //! The runtime reports what has happened to its sockets, and carries out the [`Action`]s. The proxy keeps no copy of what it has sent on
-//! that first stream,
-//! so only a node can let a stream go on elsewhere, by returning the bytes that have not run.
+//! that first stream, so only a node can let a stream go on elsewhere, by returning the bytes that have not run.
 
 mod clients;
 mod lanes;

@@ -1,13 +1,15 @@
 //! The proxy against the nodes' real end of a trunk, with a toy server behind that: a request is a line, and its reply repeats it.
 //! Bytes travel one at a time, so a stop or a break can fall after each of them.
 
+mod lanes;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use larder_base::address::Address;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
-use larder_cluster::NodeId;
+use larder_cluster::{NodeId, SlotSet};
 use larder_forward::trunk::StreamId;
 use larder_forward::trunk::proxied::{Directory, Member, Opening, Standing};
 use larder_forward::trunk::served::Streams;
@@ -23,6 +25,7 @@ struct Node {
     is_failed: bool,
     /// It counts its starts.
     run: u64,
+    slots: Option<SlotSet>,
     trunks: BTreeMap<TrunkId, Served>,
 }
 
@@ -53,6 +56,8 @@ struct World {
     ran: Vec<(Vec<u8>, usize)>,
     /// The broken variant: a node also returns the last request that it has run.
     returns_too_much: bool,
+    /// It takes the place of the toy server.
+    shards: Option<lanes::Shards>,
     /// The most bytes that travel at once.
     step: usize,
     round_trip: Duration,
@@ -72,6 +77,7 @@ impl World {
             is_reachable: true,
             is_failed: false,
             run: 0,
+            slots: None,
             trunks: BTreeMap::new(),
         };
         let settings =
@@ -82,6 +88,7 @@ impl World {
             applications: BTreeMap::new(),
             ran: Vec::new(),
             returns_too_much: false,
+            shards: None,
             step: usize::MAX,
             round_trip: Duration::ZERO,
             now: Millis(0),
@@ -166,8 +173,17 @@ impl World {
             shard: None,
             members,
             run: Some(self.nodes[own].run),
-            slots: None,
+            slots: self.nodes[own].slots.clone(),
         }
+    }
+
+    fn announce_slots(&mut self) {
+        for (number, node) in self.nodes.iter_mut().enumerate() {
+            node.slots = self.shards.as_ref().map(|it| it.slots_of(number));
+        }
+        let step = std::mem::replace(&mut self.step, usize::MAX);
+        (0..3).for_each(|_| _ = self.turn());
+        self.step = step;
     }
 
     fn serve(&mut self, number: usize, trunk: TrunkId) -> bool {
@@ -203,6 +219,9 @@ impl World {
                 return false;
             };
             input.extend_from_slice(&buffer[..count]);
+            if let Some(shards) = &mut self.shards {
+                return shards.serve((number, *stream), streams, (input, output));
+            }
             let mut last = Vec::new();
             if let Some(end) = input.iter().position(|byte| *byte == b'\n') {
                 last = input.drain(..=end).collect();
@@ -229,7 +248,11 @@ impl World {
         self.proxy.receive(*id, &streams.unsent()[..downward], &mut |_, _| 0);
         streams.note_sent(downward);
         let has_input = sessions.keys().any(|stream| streams.has_input(*stream));
-        upward + downward > 0 || has_input || sessions.values().any(|it| it.0.contains(&b'\n'))
+        let has_work = sessions.iter().any(|(stream, (input, _))| match &self.shards {
+            Some(shards) => shards.has_work(*stream, input),
+            None => input.contains(&b'\n'),
+        });
+        upward + downward > 0 || has_input || has_work
     }
 
     fn streams_on(&self, node: usize) -> usize {
@@ -490,7 +513,7 @@ fn random_bytes_from_a_node_cause_no_panic() {
         let trunk = *world.nodes[0].trunks.keys().next().unwrap();
         for _ in 0..20 {
             let mut frame = (client + rng.below(3)).to_le_bytes().to_vec();
-            frame.extend([rng.below(15), rng.below(5), 0, 0, 0].map(|it| it.to_le_bytes()[0]));
+            frame.extend([rng.below(16), rng.below(9), 0, 0, 0].map(|it| it.to_le_bytes()[0]));
             world.proxy.receive(trunk, &frame, &mut |_, _| 0);
         }
         world.proxy.close(client);

@@ -73,6 +73,14 @@ pub fn run(arguments: &Arguments, access: Result<Access, String>, login: &Login)
         say(&format!("{:#}", serde_json::json!(survey)));
     } else {
         say(&format!("{}\n{}{}", table(&survey), proxies(&survey), summary(&survey.layout)));
+        if let Some(share) =
+            survey.second_hop_share().filter(|_| survey.layout.owners().count() > 1)
+        {
+            say(&format!(
+                "{:.0} % of the requests without a cluster client have taken a second hop.",
+                100.0 * share
+            ));
+        }
         say(&match age::seconds(&survey) {
             Some(seconds) => format!("The last backup is {} old.", age::text(seconds)),
             None => "No backup is recorded.".to_owned(),

@@ -104,6 +104,8 @@ pub struct Activity {
     pub hits: Option<f64>,
     /// Share of the hits whose value came from the storage tier, 0 to 1.
     pub disk_hits: Option<f64>,
+    /// Share of the requests without a cluster client that it has forwarded, 0 to 1.
+    pub second_hops: Option<f64>,
 }
 
 impl Activity {
@@ -119,19 +121,17 @@ impl Activity {
             None if last.info.is_replica() => None,
             None => grown(recent, last, "total_commands_processed"),
         };
-        let hits = grown(oldest, last, "keyspace_hits");
-        let lookups = hits
-            .zip(grown(oldest, last, "keyspace_misses"))
-            .map(|(hits, misses)| (hits as f64, (hits + misses) as f64));
-        let by_tier = grown(oldest, last, "storage_disk_hits")
-            .zip(grown(oldest, last, "storage_memory_hits"))
-            .filter(|(disk, memory)| disk + memory > 0);
+        let share = |part, rest| {
+            let (part, rest) = grown(oldest, last, part).zip(grown(oldest, last, rest))?;
+            (part + rest > 0).then(|| part as f64 / (part + rest) as f64)
+        };
         Activity {
-            disk_hits: by_tier.map(|(disk, memory)| disk as f64 / (disk + memory) as f64),
+            disk_hits: share("storage_disk_hits", "storage_memory_hits"),
+            second_hops: share("forwarded_requests", "unforwarded_requests"),
             commands: ran.filter(|_| seconds > 0.0).map(|ran: u64| ran as f64 / seconds),
             p50: percentile(&calls, 50),
             p99: percentile(&calls, 99),
-            hits: lookups.filter(|(_, all)| *all > 0.0).map(|(hits, all)| hits / all),
+            hits: share("keyspace_hits", "keyspace_misses"),
         }
     }
 }

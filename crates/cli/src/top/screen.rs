@@ -131,6 +131,10 @@ fn columns(fleet: &Fleet) -> Vec<Column> {
         columns.push(Column::number("DISK", 2, column(&|_, info| disk(info))));
         columns.push(Column::number("DISK HITS", 4, hits));
     }
+    if fleet.nodes.values().any(|node| node.activity().second_hops > Some(0.0)) {
+        let share = column(&|node, _| plain(percent(node.activity().second_hops?)));
+        columns.push(Column::number("2ND HOP", 3, share));
+    }
     columns
 }
 

@@ -1,5 +1,6 @@
 //! `larder proxy` in front of real nodes.
 
+mod lanes;
 mod outages;
 mod planned;
 

@@ -39,7 +39,7 @@ impl Table {
 
     #[inline]
     pub fn trunk_of(&self, slot: Slot, is_reader: bool) -> Option<TrunkId> {
-        let position = self.positions.get(usize::from(is_reader))?.get(usize::from(slot.get()))?;
+        let position = self.positions.get(usize::from(is_reader))?.get(slot.index())?;
         self.offers.get(usize::from(*position)).map(|offer| offer.trunk)
     }
 
@@ -49,7 +49,7 @@ impl Table {
         if offers == self.offers {
             return;
         }
-        let mut writers = vec![NOWHERE; usize::from(Slot::COUNT)];
+        let mut writers = vec![NOWHERE; Slot::COUNT];
         let mut readers = writers.clone();
         let (mut claimed, mut disputed) = (SlotSet::new(), SlotSet::new());
         for (offer, position) in offers.iter().zip(0..NOWHERE) {

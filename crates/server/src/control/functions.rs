@@ -1,6 +1,6 @@
 //! FUNCTION and FCALL. The libraries are `crate::node::functions`; a function runs as a script does.
 
-use larder_commands::rules::{Merge, Replay, Route, Rules, Special};
+use larder_commands::rules::{Merge, Replay, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, scripts};
 
 use super::scripting::{eval, forget_old_libraries, kill};

@@ -23,6 +23,12 @@ pub const FORWARDING: &[Metric] = &[
         in_cluster(s, s.stats.forwarded)
     }),
     Metric::counter(
+        "unforwarded_requests",
+        Number,
+        "Requests from the proxy, the forwarding port or the reader port that needed no second hop.",
+        |s| in_cluster(s, s.stats.unforwarded),
+    ),
+    Metric::counter(
         "forward_retries",
         Number,
         "Times that a forwarded request was sent again after a refusal or a lost link.",

@@ -64,6 +64,7 @@ counters! {
     evicted_clients: "Connections closed because all of them held too much memory.",
     closed_for_memory: "Connections closed to keep the budget for working memory.",
     forwarded: "Requests that were forwarded.",
+    unforwarded: "Requests of forwarding clients that ran on the node that got them.",
     forward_retries: "Times that a part of one was sent again.",
     forward_failures: "Parts that were given up.",
     forward_unknown_outcomes: "Forwarded writes without a reply that were answered with UNCERTAIN or closed their connection.",

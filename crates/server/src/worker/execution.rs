@@ -90,6 +90,9 @@ impl Requests for Resp<'_> {
         if self.next == first && client.session.port == PortRole::Reader {
             self.next = worker.run_short_reads(state, client, batch, piece, first);
         }
+        if client.session.via == Via::Forwarding {
+            state.stats.unforwarded += (self.next - first) as u64;
+        }
         self.next > first
     }
 
@@ -408,6 +411,7 @@ impl Worker {
         if client.session.via != Via::Direct
             && let Some(entry) = parsed.entry
         {
+            state.stats.unforwarded += u64::from(client.session.via == Via::Forwarding);
             state.stats.reader_local +=
                 u64::from(!is_refused && is_local_read(&client.session, entry));
             self.follow_up((&mut client, token), (entry, args), start);

@@ -1,9 +1,12 @@
 //! What `larder proxy` gains and costs, beside HAProxy and twemproxy. valkey-benchmark sends GETs and SETs. The servers have the
 //! first core, and the proxy shares the second with the generator. Each figure is the median of alternating turns.
 
+mod shards;
+
 use std::fmt::Display;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::slice;
 
 use anyhow::{Context, Result, ensure};
 use larder_checks::{Subject, servers};
@@ -21,14 +24,20 @@ pub struct Args {
     /// The turns of each side in a row of the table.
     #[arg(long, default_value_t = 3)]
     turns: usize,
+    /// Measures what further shards add instead.
+    #[arg(long)]
+    shards: bool,
+    /// With --shards: also compares with this earlier build of Larder.
+    #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute, requires = "shards")]
+    earlier: Option<String>,
     /// Only the rows with lost packets. It changes the firewall, so the command runs itself with it in a network namespace.
     #[arg(long, hide = true)]
     lossy: bool,
 }
 
-/// A way from the generator to a server.
+/// A way from the generator to the servers.
 struct Route<'s> {
-    server: &'s Server,
+    servers: &'s [Server],
     proxy: Option<Server>,
     port: u16,
     is_tls: bool,
@@ -58,6 +67,10 @@ pub fn run(args: &Args) -> Result<()> {
     if args.lossy {
         return bench.with_lost_packets(&subject);
     }
+    println!("| Row | Proxy | Other | Ratio | Bar |\n|---|--:|--:|--:|--:|");
+    if args.shards {
+        return bench.with_shards(&subject, &peer, args.earlier.as_deref());
+    }
     run_quietly(Command::new(&subject).arg("tls-init").arg(bench.folder.path("tls")))?;
     let [larder_tls, valkey_tls] = [free_port(), free_port()];
     let with_tls = |program, port: u16| {
@@ -72,24 +85,26 @@ pub fn run(args: &Args) -> Result<()> {
     let (larder, valkey) = (&cluster.nodes[0], &with_tls(&peer, valkey_tls).try_start()?);
     [larder, valkey].iter().try_for_each(|server| pin(server, 0))?;
 
-    let own = Route::through(larder, servers::start_proxy(&subject, &larder.address(), &[])?)?;
+    let own =
+        Route::through(&cluster.nodes, servers::start_proxy(&subject, &larder.address(), &[])?)?;
     let (url, ca) = (format!("rediss://127.0.0.1:{larder_tls}"), bench.file("tls/ca.crt"));
     let own_tls =
-        Route::through(larder, servers::start_proxy(&subject, &url, &["--cacert", &ca])?)?;
-    let direct = Route { server: valkey, proxy: None, port: valkey.port, is_tls: false };
-    let direct_tls = Route { server: valkey, proxy: None, port: valkey_tls, is_tls: true };
+        Route::through(&cluster.nodes, servers::start_proxy(&subject, &url, &["--cacert", &ca])?)?;
+    let direct =
+        Route { servers: slice::from_ref(valkey), proxy: None, port: valkey.port, is_tls: false };
+    let direct_tls =
+        Route { servers: slice::from_ref(valkey), proxy: None, port: valkey_tls, is_tls: true };
     let balanced = bench.haproxy(valkey, valkey.port)?;
     let balanced_tls = Route { is_tls: true, ..bench.haproxy(valkey, valkey_tls)? };
     let floor = bench.haproxy(larder, servers::open_forwarding_port(larder)?)?;
 
-    println!("| Row | Proxy | Other | Ratio | Bar |\n|---|--:|--:|--:|--:|");
     let both = bench.compare([&own, &direct], BUSY, 200_000)?;
     row("The server, over Valkey without a proxy", both.map(|it| it.server), 0.2);
     let both = bench.compare([&own_tls, &direct_tls], BUSY, 200_000)?;
     row("The same with TLS", both.map(|it| it.server), 0.2);
     let both = bench.compare([&own, &balanced], BUSY, 100_000)?;
     row("Together, over Valkey behind HAProxy", both.map(|it| it.together), 0.45);
-    let both = bench.compare([&own, &bench.twemproxy(valkey)?], BUSY, 200_000)?;
+    let both = bench.compare([&own, &bench.twemproxy(direct.servers)?], BUSY, 200_000)?;
     row("Together, over Valkey behind twemproxy", both.map(|it| it.together), 0.9);
     let both = bench.compare([&own_tls, &balanced_tls], &format!("{BUSY} -k 0"), 1500)?;
     row("The server with TLS and new connections, over HAProxy", both.map(|it| it.server), 0.05);
@@ -124,15 +139,18 @@ fn row(title: &str, [one, other]: [f64; 2], bar: impl Display) {
 }
 
 impl<'s> Route<'s> {
-    fn through(server: &'s Server, proxy: Server) -> Result<Route<'s>> {
+    fn through(servers: &'s [Server], proxy: Server) -> Result<Route<'s>> {
         pin(&proxy, 1)?;
-        Ok(Route { server, port: proxy.port, proxy: Some(proxy), is_tls: false })
+        Ok(Route { servers, port: proxy.port, proxy: Some(proxy), is_tls: false })
     }
 
-    /// The CPU time of the server and of the proxy so far, in microseconds.
+    /// The CPU time of the servers and of the proxy so far, in microseconds.
     fn spent(&self) -> Result<[f64; 2]> {
         let of = |it: &Server| cpu::total(it.child.id()).map(|time| time.as_secs_f64() * 1e6);
-        Ok([of(self.server)?, self.proxy.as_ref().map_or(Ok(0.0), of)?])
+        Ok([
+            self.servers.iter().map(of).sum::<Result<f64>>()?,
+            self.proxy.as_ref().map_or(Ok(0.0), of)?,
+        ])
     }
 }
 
@@ -148,7 +166,8 @@ impl Bench {
         let larder = &cluster.nodes[0];
         pin(larder, 0)?;
         let forwarding = servers::open_forwarding_port(larder)?;
-        let own = Route::through(larder, servers::start_proxy(subject, &larder.address(), &[])?)?;
+        let own =
+            Route::through(&cluster.nodes, servers::start_proxy(subject, &larder.address(), &[])?)?;
         let floor = self.haproxy(larder, forwarding)?;
         let drops = ["sport", "dport"].map(|end| {
             format!("tcp {end} {{ {}, {forwarding} }} numgen random mod 100 0 drop;", larder.port)
@@ -171,17 +190,24 @@ impl Bench {
              bind 127.0.0.1:{port}\n server node 127.0.0.1:{target}\n"
         );
         let file = self.folder.file(&format!("{port}.cfg"), &text);
-        listening(server, Command::new("haproxy"), &["-db", "-q", "-f", &file], port)
+        listening(
+            slice::from_ref(server),
+            Command::new("haproxy"),
+            &["-db", "-q", "-f", &file],
+            port,
+        )
     }
 
-    fn twemproxy<'s>(&self, server: &'s Server) -> Result<Route<'s>> {
-        let (port, node) = (free_port(), server.address());
+    fn twemproxy<'s>(&self, servers: &'s [Server]) -> Result<Route<'s>> {
+        let port = free_port();
+        let nodes: Vec<_> = servers.iter().map(|it| format!("\"{}:1\"", it.address())).collect();
         let text = format!(
-            "cache:\n  listen: 127.0.0.1:{port}\n  redis: true\n  servers:\n    - {node}:1\n"
+            "cache:\n  listen: 127.0.0.1:{port}\n  redis: true\n  hash: murmur\n  servers: [{}]\n",
+            nodes.join(", ")
         );
         let (file, stats) = (self.folder.file("twemproxy.yml", &text), free_port().to_string());
         let words = ["-c", &file, "-a", "127.0.0.1", "-s", &stats, "-v", "0"];
-        listening(server, Command::new("nutcracker"), &words, port)
+        listening(servers, Command::new("nutcracker"), &words, port)
     }
 
     fn generator(&self, route: &Route<'_>, options: &str) -> Command {
@@ -194,13 +220,14 @@ impl Bench {
         command
     }
 
-    /// So many SETs, and as many GETs.
+    /// So many SETs, and as many GETs, unless the options end with a command.
     fn turn(&self, route: &Route<'_>, options: &str, requests: u32) -> Result<Figures> {
         let before = route.spent()?;
         let table = run_quietly(
-            &mut self.generator(route, &format!("{options} -t set,get -r 100 -n {requests}")),
+            &mut self.generator(route, &format!("-t set,get -r 100 -n {requests} {options}")),
         )?;
-        let (after, count) = (route.spent()?, 2.0 * f64::from(requests));
+        let (after, commands) = (route.spent()?, table.lines().skip(1).count());
+        let count = commands as f64 * f64::from(requests);
         let [server, proxy] = [0, 1].map(|at| (after[at] - before[at]) / count);
         // The last line is that of GET, in milliseconds.
         let cells: Vec<&str> = table.lines().last().unwrap_or_default().split(',').collect();
@@ -255,7 +282,7 @@ fn median(turns: &[Figures], figure: fn(&Figures) -> f64) -> f64 {
 }
 
 fn listening<'s>(
-    server: &'s Server,
+    servers: &'s [Server],
     mut command: Command,
     words: &[&str],
     port: u16,
@@ -264,7 +291,7 @@ fn listening<'s>(
     command.args(words);
     let proxy = Server::launch(command, port).with_context(|| format!("install {name}"))?;
     servers::eventually(|| Ok(std::net::TcpStream::connect(("127.0.0.1", port)).map(drop)?))?;
-    Route::through(server, proxy)
+    Route::through(servers, proxy)
 }
 
 fn pin(process: &Server, core: u32) -> Result<()> {

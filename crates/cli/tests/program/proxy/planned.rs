@@ -17,7 +17,7 @@ fn serve_copies(cluster: &[Server]) {
 }
 
 /// Repeats each step on a thread of its own while `change` runs.
-fn during(steps: Vec<Box<dyn FnMut() + Send + '_>>, change: impl FnOnce()) {
+pub(super) fn during(steps: Vec<Box<dyn FnMut() + Send + '_>>, change: impl FnOnce()) {
     let is_over = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         for mut step in steps {
