@@ -10,7 +10,7 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_forward::trunk::lanes::{Plain, Signal};
-use larder_forward::trunk::proxied::{Directory, Member, Standing};
+use larder_forward::trunk::proxied::{Directory, Member, Opening, Standing};
 use larder_forward::trunk::served::Streams;
 use larder_proxy::{Proxy, Settings};
 use libfuzzer_sys::fuzz_target;
@@ -34,6 +34,7 @@ fuzz_target!(|bytes: &[u8]| {
             shard: Some(*id),
             members: members.to_vec(),
             run: Some(1),
+            dial_round: 0,
             slots: Some(slots.collect()),
         };
         let mut streams = Streams::default();
@@ -41,7 +42,7 @@ fuzz_target!(|bytes: &[u8]| {
         streams.announce(directory.encode());
         (proxy.connected(address, *id, Duration::ZERO).expect("it is new"), streams, Vec::new())
     });
-    let client = proxy.accept(false, None);
+    let client = proxy.accept(Opening::default());
     // The first byte of a piece says whether it is a request, or which streams get it as a reply or end.
     let opening = std::iter::repeat_n(&b"\0PING\r\n"[..], 8);
     for piece in opening.chain(bytes.split(|byte| *byte == 0xff)) {

@@ -20,7 +20,7 @@ pub use absent::is_known_elsewhere;
 pub use catalog::{CATEGORIES, Catalog, CatalogRow, CommandId, category};
 pub use error::{PATTERN_BYTES_MAX, RuleError};
 pub use file::{FileError, declare, read_file, write_file};
-pub use password::Digest;
+pub use password::{Digest, PasswordMark};
 pub use selector::{Defaults, Selector};
 pub use user::{Call, ChannelUse, Databases, Denial, KeyUse, User, join_selectors};
 pub use users::{DEFAULT, SetError, Users};

@@ -1,6 +1,8 @@
 //! Passwords, of which only the SHA-256 is kept. Comparing takes as long for a wrong one as for the right one.
 
 use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::num::NonZeroU64;
 
 use sha2::{Digest as _, Sha256};
 
@@ -8,7 +10,18 @@ use sha2::{Digest as _, Sha256};
 #[derive(Clone, PartialEq, Eq)]
 pub struct Digest([u8; 32]);
 
+/// Tells one password of one user from all others. It is derived from the digest, so it must not leave the server.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PasswordMark(pub NonZeroU64);
+
 impl Digest {
+    /// Its mark as a password of this user.
+    pub fn mark(&self, user: &[u8]) -> PasswordMark {
+        let mut hasher = DefaultHasher::new();
+        (self.0, user).hash(&mut hasher);
+        PasswordMark(NonZeroU64::new(hasher.finish()).unwrap_or(NonZeroU64::MIN))
+    }
+
     /// The digest of a password.
     pub fn of(password: &[u8]) -> Digest {
         Digest(Sha256::digest(password).into())

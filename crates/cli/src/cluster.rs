@@ -229,7 +229,7 @@ struct Restart {
     /// A shell command that stops and starts one node; {host}, {port} and {id} stand for the node's
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
-    /// Also restart primaries that have no replica
+    /// Also restart primaries that have no replica, and nodes whose proxies cannot connect again
     #[arg(long)]
     allow_downtime: bool,
     /// Restart all nodes, also those that an interrupted run has restarted

@@ -1,53 +1,58 @@
 //! `larder proxy`: its options, its start and its end. The crate `proxy` decides everything about clients and nodes.
 
+mod authorities;
+mod crew;
 mod dialing;
+mod entrances;
 mod event_loop;
 mod known_nodes;
+mod state;
+mod succession;
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::io;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
-use larder_admin::Address;
-use larder_net::{Listener, Stream, raise_descriptor_limit};
+use larder_http::probes::{self, Subject};
+use larder_net::{Reactor, raise_descriptor_limit};
 use larder_proxy::Settings;
 use larder_server::config::Supervision;
 use larder_server::system::log;
 use larder_server::system::supervisor::Supervisor;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use self::crew::{Crew, Member};
 use self::dialing::{Dialer, Source};
-use self::event_loop::{Entrance, EventLoop};
+use self::entrances::{ClientTls, Entrance, Places, Purpose};
+use self::event_loop::EventLoop;
 use self::known_nodes::KnownNodes;
+use self::state::StateFolder;
+use self::succession::Predecessor;
 use crate::login::Login;
 
 /// The file of a proxy's folder that has the URLs of the nodes, with the proxy's login.
 pub const NODES_FILE: &str = "nodes";
-const BACKLOG: i32 = 4096;
 const DESCRIPTORS_WANTED: u64 = 1 << 18;
+/// So many descriptors are kept for trunks, dials and files, but no more than half of all.
+const DESCRIPTORS_KEPT: u64 = 256;
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+const RENEW_EVERY: Duration = Duration::from_secs(60);
+/// A successor that reaches no node for so long gives up.
+const SUCCESSION_MAX: Duration = Duration::from_secs(20);
 
 #[derive(clap::Args)]
 pub struct Arguments {
     /// The folder `proxy` that `larder init` has written, or the address or URL of one or more nodes
     #[arg(required = true, value_name = "FOLDER|NODE")]
     nodes: Vec<String>,
-    /// The port that leads to the primaries; 0 = none
-    #[arg(long, default_value_t = 6379)]
-    port: u16,
-    /// The port for reads that may be stale; 0 = none [default: the next one after --port]
+    #[command(flatten)]
+    places: Places,
+    /// Replace the proxy that runs with the same ports and --dir, without refusing a connection
     #[arg(long)]
-    reader_port: Option<u16>,
-    /// The loopback address to listen on [default: 127.0.0.1, and ::1 if the machine has it]
-    #[arg(long, value_name = "ADDRESS")]
-    bind: Option<IpAddr>,
-    /// A Unix socket that leads to the primaries. Any user with access to its folder can connect
-    #[arg(long, value_name = "PATH")]
-    unixsocket: Option<PathBuf>,
-    /// A Unix socket for reads that may be stale
-    #[arg(long, value_name = "PATH")]
-    reader_unixsocket: Option<PathBuf>,
+    take_over: bool,
     /// This machine's availability zone, whose nodes then serve the reads
     #[arg(long)]
     zone: Option<String>,
@@ -60,103 +65,142 @@ pub struct Arguments {
     /// The megabytes of replies that clients may leave unread in all, before the slowest is closed
     #[arg(long, value_name = "MB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(16..))]
     maxmemory: u32,
-    /// The folder in which the proxy remembers the nodes [default: STATE_DIRECTORY, or ~/.local/state/larder]
+    /// The folder in which the proxy remembers the nodes and their CAs [default: STATE_DIRECTORY, or ~/.local/state/larder]
     #[arg(long, value_name = "FOLDER")]
     dir: Option<PathBuf>,
     #[command(flatten)]
     login: Login,
 }
 
-/// Serves until SIGTERM or SIGINT.
+/// Serves until SIGTERM or SIGINT, or until a successor takes over.
 pub fn run(arguments: &Arguments) -> Result<(), String> {
-    let source = Source::of(&arguments.nodes, &arguments.login)?;
-    let seeds = source.seeds()?;
-    let entrances = Arc::new(listen(arguments)?);
-    // A lower limit only means fewer clients, and the log says when it is reached.
-    let _ = raise_descriptor_limit(DESCRIPTORS_WANTED);
-    let is_ending = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM] {
-        signal_hook::flag::register(signal, Arc::clone(&is_ending))
-            .map_err(|error| format!("Can't handle signals: {error}"))?;
-    }
+    let cannot_start = |error: io::Error| format!("Can't start: {error}");
+    let (places, state) = (&arguments.places, StateFolder::new(arguments.dir.as_deref()));
+    let source = Source::of(&arguments.nodes, &arguments.login, &state)?;
+    let (seeds, tls) = (source.seeds()?, places.tls()?);
+    let succession = state.file(places.identity().as_bytes(), "sock");
+    let asked = arguments.take_over.then(|| Predecessor::ask(&succession)).transpose();
+    let asked =
+        asked.map_err(|error| format!("Can't take over at {}: {error}.", succession.display()))?;
+    let (predecessor, inherited) = asked.flatten().unzip();
+    let entrances = Arc::new(places.listen(inherited.unwrap_or_default())?);
+    let reactors = (0..arguments.threads).map(|_| Reactor::new());
+    let reactors = reactors.collect::<io::Result<Vec<_>>>().map_err(cannot_start)?;
+    let crew = Arc::new(crew_of(&reactors, tls).map_err(cannot_start)?);
+    let signals = Signals::watch().map_err(cannot_start)?;
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let name = arguments.name.clone().unwrap_or_else(|| format!("{host}/{}", arguments.port));
-    let known = KnownNodes::new(arguments.dir.as_deref(), &seeds);
+    let name = arguments.name.clone().unwrap_or_else(|| format!("{host}/{}", places.port));
+    let known = KnownNodes::new(&state, &seeds);
     let settings = Settings {
         seeds,
         zone: arguments.zone.clone().unwrap_or_default(),
         memory_max: ((arguments.maxmemory as usize) << 20) / usize::from(arguments.threads),
     };
-    let (dialer, members) =
-        (Arc::new(Dialer { source, name, has_connected: AtomicBool::new(false) }), known.read());
+    let (dialer, members) = (Arc::new(Dialer::new(source, name)), known.read());
     let mut known = Some(known);
-    let mut begin = |members: BTreeMap<_, Address>| {
+    let begin = |(number, reactor)| {
         let parts = (Arc::clone(&entrances), Arc::clone(&dialer), known.take());
-        EventLoop::new(settings.clone(), members, parts)
-            .map_err(|error| format!("Can't start: {error}"))
+        EventLoop::new(
+            (Arc::clone(&crew), number, reactor),
+            settings.clone(),
+            members.clone(),
+            parts,
+        )
     };
-    let loops: Vec<EventLoop> =
-        (0..arguments.threads).map(|_| begin(members.clone())).collect::<Result<_, _>>()?;
-    log::start_writer().map_err(|error| format!("Can't start: {error}"))?;
-    entrances.iter().for_each(|it| log::notice(&it.describe()));
+    let loops = reactors.into_iter().enumerate().map(begin);
+    let loops = loops.collect::<io::Result<Vec<_>>>().map_err(cannot_start)?;
+    log::start_writer().map_err(cannot_start)?;
+    for entrance in entrances.iter() {
+        if entrance.purpose == Purpose::Http {
+            let socket = entrance.listener.as_fd().try_clone_to_owned().map_err(cannot_start)?;
+            probes::start(socket.into(), Arc::clone(&crew) as _).map_err(cannot_start)?;
+        }
+        log::notice(&entrance.describe());
+    }
     // The last event loop to begin its drain closes the ports.
-    drop(entrances);
-    Supervisor::find(Supervision::Auto).ready();
+    let entrances = Arc::downgrade(&{ entrances });
     let result = std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            loops.into_iter().map(|it| scope.spawn(|| it.run(&is_ending))).collect();
-        threads.into_iter().try_for_each(|it| it.join().map_err(|_| "An event loop has failed.")?)
+        let threads: Vec<_> = loops.into_iter().map(|it| scope.spawn(|| it.run())).collect();
+        let result = oversee(&crew, &signals, predecessor, (&succession, entrances));
+        crew.is_ending.store(true, Ordering::Relaxed);
+        let join = |it: std::thread::ScopedJoinHandle<'_, _>| {
+            it.join().map_err(|_| "An event loop has failed.")?
+        };
+        threads.into_iter().try_for_each(join).and(result)
     });
     log::flush();
     result
 }
 
-fn listen(arguments: &Arguments) -> Result<Vec<Entrance>, String> {
-    if let Some(address) = arguments.bind.filter(|it| !it.is_loopback()) {
-        return Err(format!(
-            "The proxy has no TLS for its clients, so it listens only on loopback, and not on {address}. Run one on each application's machine."
-        ));
-    }
-    let next = arguments.port.checked_add(1).filter(|_| arguments.port > 0).unwrap_or(0);
-    let ports = [(false, arguments.port), (true, arguments.reader_port.unwrap_or(next))];
-    let hosts =
-        arguments.bind.map_or(vec!["127.0.0.1".into(), "::1".into()], |it| vec![it.to_string()]);
-    let mut entrances = Vec::new();
-    for (is_reader, port) in ports.into_iter().filter(|(_, port)| *port > 0) {
-        for (at, host) in hosts.iter().enumerate() {
-            let place = Address::new(host, port).to_string();
-            match Listener::tcp(host, port, BACKLOG) {
-                Ok(listener) => entrances.push(Entrance { listener, is_reader, place }),
-                Err(error) if at > 0 && error.kind() != std::io::ErrorKind::AddrInUse => {}
-                Err(error) => {
-                    let option = if is_reader { "--reader-port" } else { "--port" };
-                    return Err(format!(
-                        "Can't listen on {place}: {error}. Choose another {option}."
-                    ));
-                }
-            }
-        }
-    }
-    for (is_reader, path) in [(false, &arguments.unixsocket), (true, &arguments.reader_unixsocket)]
-    {
-        entrances.extend(path.as_deref().map(|path| unix_entrance(path, is_reader)).transpose()?);
-    }
-    if entrances.is_empty() {
-        return Err("With --port 0, the proxy needs --unixsocket.".to_owned());
-    }
-    Ok(entrances)
+fn crew_of(reactors: &[Reactor], tls: Option<ClientTls>) -> io::Result<Crew> {
+    let limit = raise_descriptor_limit(DESCRIPTORS_WANTED)?;
+    let kept = (DESCRIPTORS_KEPT * reactors.len() as u64).min(limit / 2);
+    Ok(Crew {
+        members: reactors.iter().map(|it| Member::new(it.waker())).collect(),
+        tls,
+        clients_max: usize::try_from(limit - kept).unwrap_or(usize::MAX),
+        accepted: AtomicU64::new(0),
+        refused: AtomicU64::new(0),
+        is_ending: AtomicBool::new(false),
+    })
 }
 
-fn unix_entrance(path: &Path, is_reader: bool) -> Result<Entrance, String> {
-    let place = path.display().to_string();
-    // Listening replaces the file of a socket.
-    if Stream::connect_unix(&place).is_ok() {
-        return Err(format!(
-            "Another program listens on {place}. Stop it, or choose another path."
+#[derive(Default)]
+struct Signals {
+    end: Arc<AtomicBool>,
+    renew: Arc<AtomicBool>,
+}
+
+impl Signals {
+    fn watch() -> io::Result<Signals> {
+        let signals = Signals::default();
+        for (signal, flag) in
+            [(SIGINT, &signals.end), (SIGTERM, &signals.end), (SIGHUP, &signals.renew)]
+        {
+            signal_hook::flag::register(signal, Arc::clone(flag))?;
+        }
+        Ok(signals)
+    }
+}
+
+/// The work of the main thread. It returns when the proxy must end.
+fn oversee(
+    crew: &Arc<Crew>,
+    signals: &Signals,
+    predecessor: Option<Predecessor>,
+    (succession, entrances): (&Path, Weak<Vec<Entrance>>),
+) -> Result<(), String> {
+    let goes_on = || {
+        std::thread::sleep(LOOK_EVERY);
+        !signals.end.load(Ordering::Relaxed) && !crew.is_ending.load(Ordering::Relaxed)
+    };
+    if let Some(predecessor) = predecessor {
+        let begun = Instant::now();
+        while crew.readiness().is_err() {
+            if !goes_on() || begun.elapsed() > SUCCESSION_MAX {
+                return Err("This proxy reaches no node, so the running one stays.".to_owned());
+            }
+        }
+        predecessor.dismiss();
+        entrances
+            .upgrade()
+            .iter()
+            .flat_map(|all| all.iter())
+            .for_each(|it| it.listener.own_file(true));
+    }
+    if let Err(error) = succession::offer(succession, entrances, Arc::clone(crew)) {
+        log::warning(&format!(
+            "Can't listen on {}: {error}. No new proxy can take over from this one. Choose another --dir.",
+            succession.display()
         ));
     }
-    // Like a loopback port, it is open to all local users, who must still log in.
-    let listener = Listener::unix(path, 0o666, None, BACKLOG)
-        .map_err(|error| format!("Can't listen on {place}: {error}."))?;
-    Ok(Entrance { listener, is_reader, place })
+    Supervisor::find(Supervision::Auto).ready();
+    let mut renewed_at = Instant::now();
+    while goes_on() {
+        if signals.renew.swap(false, Ordering::Relaxed) || renewed_at.elapsed() > RENEW_EVERY {
+            crew.tls.iter().for_each(ClientTls::renew);
+            renewed_at = Instant::now();
+        }
+    }
+    Ok(())
 }

@@ -44,6 +44,8 @@ pub struct Ticket {
     pub unconfirmed: Unconfirmed,
     /// The scripts whose sources travel beside the ticket. Release 0.8 ignores the fields from here on.
     pub digests: Vec<Digest>,
+    /// A number that says which of the user's passwords it has given, and nothing about that password; 0 for none.
+    pub password: u64,
     /// Its subscriptions, if it has any.
     pub listening: Option<Listening>,
 }
@@ -112,6 +114,7 @@ impl Ticket {
         });
         out.push(self.unconfirmed.may_be_lost.into());
         put_list(&mut out, &self.digests, |out, digest| out.extend_from_slice(digest));
+        out.extend_from_slice(&self.password.to_be_bytes());
         self.listening.iter().for_each(|it| it.encode(&mut out));
         let tag = secret.map(|secret| secret.sign_ticket(&out));
         out.extend_from_slice(&tag.unwrap_or_default());
@@ -160,6 +163,7 @@ impl Ticket {
         let last_write = reader.list(position)?.pop();
         let unconfirmed = Unconfirmed { nodes, may_be_lost: reader.flag()? };
         let digests = if reader.0.is_empty() { Vec::new() } else { reader.list(Reader::array)? };
+        let password = if reader.0.is_empty() { 0 } else { reader.u64_be()? };
         let listening =
             (!reader.0.is_empty()).then(|| Listening::decode(&mut reader)).transpose()?;
         Ok(Ticket {
@@ -174,6 +178,7 @@ impl Ticket {
             last_write,
             unconfirmed,
             digests,
+            password,
             listening,
         })
     }
@@ -202,6 +207,7 @@ mod tests {
                 switches,
                 scripts: vec![name.clone(), Vec::new()],
                 digests: vec![[db; 40]],
+                password: offset,
                 listening: switches[1].then(|| Listening {
                     channels: vec![name.clone()],
                     patterns: Vec::new(),

@@ -16,6 +16,7 @@ mod listening;
 pub mod masks;
 pub mod metrics;
 mod page;
+pub mod probes;
 pub mod query;
 mod routes;
 mod status;

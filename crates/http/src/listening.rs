@@ -28,7 +28,7 @@ const HEAD_BYTES_MAX: usize = 32 * 1024;
 /// The time for the TLS handshake, and for the head of each request.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// The time between two checks of the server's state.
-const TICK: Duration = Duration::from_millis(500);
+pub(crate) const TICK: Duration = Duration::from_millis(500);
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
 
@@ -62,7 +62,11 @@ async fn serve(site: Arc<Site>, mut listeners: Listeners) {
             && let Ok(accepted) = timeout_at(next_tick, listeners.accept()).await
         {
             match accepted {
-                Ok(stream) => connections.add(&site, stream),
+                Ok(stream) => {
+                    let is_used = Arc::new(AtomicBool::new(false));
+                    let task = serve_connection(Arc::clone(&site), stream, Arc::clone(&is_used));
+                    connections.add(is_used, task);
+                }
                 // Without a free descriptor, the next attempt would fail at once.
                 Err(_) => sleep(TICK).await,
             }
@@ -126,10 +130,14 @@ impl Listeners {
 
 /// The open connections, oldest first, each with whether it has had a successful request.
 #[derive(Default)]
-struct Connections(VecDeque<(AbortHandle, Arc<AtomicBool>)>);
+pub(crate) struct Connections(VecDeque<(AbortHandle, Arc<AtomicBool>)>);
 
 impl Connections {
-    fn add(&mut self, site: &Arc<Site>, stream: TcpStream) {
+    pub(crate) fn add(
+        &mut self,
+        is_used: Arc<AtomicBool>,
+        task: impl Future<Output = io::Result<()>> + Send + 'static,
+    ) {
         self.0.retain(|(task, _)| !task.is_finished());
         if self.0.len() >= CONNECTIONS_MAX {
             let unused = self.0.iter().position(|(_, is_used)| !is_used.load(Ordering::Relaxed));
@@ -139,9 +147,7 @@ impl Connections {
                 task.abort();
             }
         }
-        let is_used = Arc::new(AtomicBool::new(false));
-        let task = tokio::spawn(serve_connection(Arc::clone(site), stream, Arc::clone(&is_used)));
-        self.0.push_back((task.abort_handle(), is_used));
+        self.0.push_back((tokio::spawn(task).abort_handle(), is_used));
     }
 }
 
@@ -186,9 +192,13 @@ async fn answer_requests(
         is_used.fetch_or(response.status().is_success(), Ordering::Relaxed);
         Ok::<_, Infallible>(response)
     });
+    builder().serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
+}
+
+pub(crate) fn builder() -> http1::Builder {
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(PATIENCE).max_buf_size(HEAD_BYTES_MAX);
     // A client may shut down its sending side after the request, as `nc` does.
     server.half_close(true);
-    server.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
+    server
 }

@@ -13,6 +13,8 @@ use larder_cluster::layout::Layout;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};
 use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
 pub use self::names::of as name_of;
@@ -52,6 +54,22 @@ pub(crate) fn encode(samples: Vec<Sample>) -> Result<String, fmt::Error> {
     families.add_summaries(&samples);
     let mut registry = Registry::default();
     registry.register_collector(Box::new(families));
+    let mut text = String::new();
+    prometheus_text::encode(&mut text, &registry)?;
+    Ok(text)
+}
+
+/// Encodes counters and gauges without labels, under their own names.
+pub(crate) fn encode_plain(samples: &[Sample]) -> Result<String, fmt::Error> {
+    let mut registry = Registry::default();
+    for Sample { name, help, value, .. } in samples {
+        let help = help.trim_end_matches('.');
+        match *value {
+            Value::Counter(count) => registry.register(name, help, ConstCounter::new(count)),
+            Value::Gauge(level) => registry.register(name, help, ConstGauge::new(level)),
+            Value::Word(_) | Value::Text(_) | Value::Histogram { .. } => return Err(fmt::Error),
+        }
+    }
     let mut text = String::new();
     prometheus_text::encode(&mut text, &registry)?;
     Ok(text)

@@ -6,6 +6,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::io::Errno;
 use rustix::net::{
@@ -45,6 +46,7 @@ pub struct Listener {
     fd: OwnedFd,
     kind: Kind,
     tls: Option<TlsConfig>,
+    owns_file: AtomicBool,
 }
 
 impl Listener {
@@ -56,7 +58,7 @@ impl Listener {
     pub fn tcp(host: &str, port: u16, backlog: i32) -> io::Result<Listener> {
         let fd = bind_tcp(host, port)?;
         listen(&fd, backlog)?;
-        Ok(Listener { fd, kind: Kind::Tcp, tls: None })
+        Ok(Listener { fd, kind: Kind::Tcp, tls: None, owns_file: true.into() })
     }
 
     /// Checks that [`Listener::tcp`] could listen on this address. It only binds, because a listener would accept a client that
@@ -85,7 +87,18 @@ impl Listener {
             std::os::unix::fs::chown(path, None, Some(group))?;
         }
         listen(&fd, backlog)?;
-        Ok(Listener { fd, kind: Kind::Unix(path.to_owned()), tls: None })
+        Ok(Listener { fd, kind: Kind::Unix(path.to_owned()), tls: None, owns_file: true.into() })
+    }
+
+    /// Shares the listening socket of another process, which owns the file of a Unix socket so far.
+    pub fn adopt(fd: OwnedFd, path: Option<&Path>) -> Listener {
+        let kind = path.map_or(Kind::Tcp, |path| Kind::Unix(path.to_owned()));
+        Listener { fd, kind, tls: None, owns_file: false.into() }
+    }
+
+    /// Whether the file of a Unix socket goes with this listener.
+    pub fn own_file(&self, owns: bool) {
+        self.owns_file.store(owns, Ordering::Relaxed);
     }
 
     /// Connections accepted from now on speak TLS, with these certificates; earlier ones stay as they are.
@@ -175,7 +188,7 @@ impl AsFd for Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        if let Kind::Unix(path) = &self.kind {
+        if let (Kind::Unix(path), true) = (&self.kind, *self.owns_file.get_mut()) {
             remove_socket(path);
         }
     }

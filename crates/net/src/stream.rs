@@ -30,6 +30,11 @@ pub enum PeerAddr {
 }
 
 impl PeerAddr {
+    /// Its address without the port; `None` for a Unix socket.
+    pub fn host(&self) -> Option<IpAddr> {
+        if let PeerAddr::Tcp(address) = self { Some(address.ip().to_canonical()) } else { None }
+    }
+
     /// Whether the peer is on this machine.
     pub fn is_local(&self) -> bool {
         match self {
@@ -101,7 +106,10 @@ impl Stream {
     }
 
     /// The same connection, on which the client has to speak TLS from its first byte on.
-    pub(crate) fn with_tls(self, config: &TlsConfig) -> io::Result<Stream> {
+    ///
+    /// # Errors
+    /// These certificates are not for clients.
+    pub fn with_tls(self, config: &TlsConfig) -> io::Result<Stream> {
         Ok(self.encrypted(TlsState::of_client(config)?))
     }
 

@@ -23,6 +23,10 @@ const ASK_AGAIN_MS: i64 = 2000;
 /// A client whose stream has ended is closed when it has read nothing for so long.
 const LINGER_MS_MAX: i64 = 30_000;
 
+/// Such a node would take the client for one on the proxy's machine, which may need no password.
+const NEEDS_UPGRADE: &[u8] =
+    b"-DENIED The proxy serves other addresses than loopback only through nodes of Larder 0.9 or later\r\n";
+
 pub(crate) struct Client {
     /// Its ticket is set only between two streams.
     pub opening: Opening,
@@ -104,13 +108,15 @@ impl Client {
 }
 
 impl Proxy {
-    /// Takes a new client, whose address has this port.
-    pub fn accept(&mut self, is_reader: bool, port: Option<u16>) -> ClientId {
+    /// Takes a new client. One on a Unix socket has the port 0, and gets a number in its place.
+    pub fn accept(&mut self, mut opening: Opening) -> ClientId {
         let id = self.next_id();
-        let [.., high, low] = id.to_be_bytes();
-        let port = port.unwrap_or(u16::from_be_bytes([high, low]).max(1));
+        if opening.port == 0 {
+            let [.., high, low] = id.to_be_bytes();
+            opening.port = u16::from_be_bytes([high, low]).max(1);
+        }
         let client = Client {
-            opening: Opening { is_reader, port, ticket: Vec::new() },
+            opening,
             sources: Sources::default(),
             routing: Routing::default(),
             place: Place::Waiting { since: self.now, home: None },
@@ -399,6 +405,10 @@ impl Proxy {
         else {
             return;
         };
+        if client.opening.is_remote && trunk.growth.is_none() {
+            self.add_output(id, NEEDS_UPGRADE);
+            return self.end_stream(id);
+        }
         self.held_bytes -= client.luggage_bytes();
         let sources = std::mem::take(&mut client.sources).scripts;
         if trunk.growth.is_some() {

@@ -19,6 +19,8 @@ use larder_base::address::Address;
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
 pub use larder_forward::trunk::UNSENT_BYTES_MAX;
+pub use larder_forward::trunk::proxied::Opening;
+use larder_forward::trunk::proxied::Standing;
 use rustc_hash::FxBuildHasher;
 
 use self::clients::Client;
@@ -70,6 +72,25 @@ pub enum Action {
     Warning(String),
 }
 
+/// What probes and metrics show.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Figures {
+    /// A node that takes requests answers.
+    pub can_serve: bool,
+    /// The nodes that answer.
+    pub nodes: usize,
+    /// The open connections.
+    pub clients: usize,
+    /// Those without a node.
+    pub waiting: usize,
+    /// The open lanes.
+    pub lanes: usize,
+    /// The bytes that the clients hold.
+    pub held_bytes: usize,
+    /// The clients that were closed with their trunks since the start.
+    pub lost_clients: usize,
+}
+
 /// The clients and trunks of one event loop.
 pub struct Proxy {
     settings: Settings,
@@ -97,6 +118,7 @@ pub struct Proxy {
     spreads_until: Millis,
     /// Since when no node can take a client.
     outage_since: Option<Millis>,
+    lost_clients: usize,
     is_draining: bool,
     now: Millis,
 }
@@ -121,6 +143,7 @@ impl Proxy {
             held_bytes: 0,
             spreads_until: now,
             outage_since: Some(now),
+            lost_clients: 0,
             is_draining: false,
             now,
         }
@@ -156,6 +179,20 @@ impl Proxy {
         Vec::from_iter(self.clients.keys().copied()).into_iter().for_each(|id| self.advance(id));
         self.place_waiting();
         self.review_places();
+    }
+
+    /// Its present state.
+    pub fn figures(&self) -> Figures {
+        let usable = self.trunks.values().filter(|it| self.is_usable(it));
+        Figures {
+            can_serve: usable.clone().any(|it| it.standing() <= Some(Standing::Relay)),
+            nodes: usable.count(),
+            clients: self.clients.len(),
+            waiting: self.waiting.len(),
+            lanes: self.trunks.values().map(|it| it.lanes.len()).sum(),
+            held_bytes: self.held_bytes,
+            lost_clients: self.lost_clients,
+        }
     }
 
     /// The number of clients.

@@ -34,6 +34,8 @@ struct Target {
     dialed_at: Option<Millis>,
     next_attempt: Option<Millis>,
     failure: Option<Failure>,
+    /// Its node wants to see a new connection.
+    owes_dial: bool,
 }
 
 pub(crate) struct Nodes {
@@ -57,6 +59,13 @@ impl Nodes {
             .retain(|address, it| it.is_seed || it.dialed_at.is_some() || is_member(address));
         for (id, address) in &self.members {
             self.targets.entry(address.clone()).or_default().node = Some(*id);
+        }
+    }
+
+    /// A node wants to see a new connection, which one that is under way does not count for.
+    pub fn redial(&mut self, node: NodeId) {
+        for target in self.targets.values_mut().filter(|it| it.node == Some(node)) {
+            (target.owes_dial, target.next_attempt) = (true, None);
         }
     }
 
@@ -84,6 +93,8 @@ impl Proxy {
         let is_refused = matches!(failure, Failure::Refused(_));
         let pause = if is_refused { RETRY_AFTER_REFUSAL_MS } else { RETRY_MS };
         target.next_attempt = Some(self.now.saturating_add(pause));
+        // A refusal of a further dial shows in the cluster until its cause is gone.
+        target.owes_dial |= is_refused;
         (target.dialed_at, target.failure) = (None, Some(failure));
     }
 
@@ -100,7 +111,9 @@ impl Proxy {
             let mut trunks = self.trunks.values().filter(|it| Some(it.node) == target.node);
             let is_due =
                 target.dialed_at.is_none() && target.next_attempt.is_none_or(|at| at <= now);
-            if is_due && trunks.all(|it| it.is_silent(now)) {
+            if is_due
+                && (std::mem::take(&mut target.owes_dial) || trunks.all(|it| it.is_silent(now)))
+            {
                 target.dialed_at = Some(now);
                 target.next_attempt = Some(now.saturating_add(RETRY_MS));
                 self.actions.push_back(Action::Dial(address.clone()));

@@ -16,6 +16,8 @@ use larder_forward::trunk::served::Streams;
 
 use crate::{Action, ClientId, Failure, Proxy, Settings, TICK_MS, TrunkId};
 
+/// The run of a node that names none.
+const RELEASE_0_8: u64 = u64::MAX;
 const SESSION: &[u8] = b"session";
 
 struct Node {
@@ -98,7 +100,7 @@ impl World {
     }
 
     fn connect(&mut self, is_reader: bool, requests: &[u8]) -> ClientId {
-        let id = self.proxy.accept(is_reader, None);
+        let id = self.proxy.accept(Opening { is_reader, ..Opening::default() });
         let application =
             Application { unsent: requests.to_vec(), is_reading: true, ..Application::default() };
         self.applications.insert(id, application);
@@ -172,7 +174,8 @@ impl World {
             zone: format!("zone{own}"),
             shard: None,
             members,
-            run: Some(self.nodes[own].run),
+            run: Some(self.nodes[own].run).filter(|run| *run != RELEASE_0_8),
+            dial_round: 0,
             slots: self.nodes[own].slots.clone(),
         }
     }
@@ -477,6 +480,17 @@ fn nothing_more_is_fetched_for_a_client_that_has_left() {
     let served = world.nodes[0].trunks.values_mut().next().unwrap();
     let stream = *served.sessions.keys().next().unwrap();
     assert_eq!(served.streams.write(stream, b"reply"), None);
+}
+
+#[test]
+fn a_node_of_release_0_8_gets_no_client_from_beyond_loopback() {
+    let mut world = World::new(&[Standing::Leaving]);
+    (world.nodes[0].standing, world.nodes[0].run) = (Standing::Owner, RELEASE_0_8);
+    world.wait(1000);
+    let remote = world.proxy.accept(Opening { is_remote: true, ..Opening::default() });
+    assert!(world.proxy.output(remote).starts_with(b"-DENIED"));
+    let local = world.connect(false, b"");
+    assert_eq!((world.node_of(local), world.streams_on(0)), (Some(0), 1));
 }
 
 #[test]

@@ -235,7 +235,10 @@ impl Proxy {
             trunk.growth = Some(Growth::new(micros, self.settings.memory_max / GROWTH_DIVISOR));
             Frame::Upgrade(micros).encode(0, trunk.output(id, &mut self.unflushed));
         }
-        trunk.directory = Some(directory);
+        let round = directory.dial_round;
+        if trunk.directory.replace(directory).is_some_and(|it| it.dial_round != round) {
+            self.nodes.redial(node);
+        }
         if before != Some(standing) {
             trunk.changed_at = self.now;
             self.note_standing(&address, standing);
@@ -272,6 +275,7 @@ impl Proxy {
             "Lost the node {address}: {reason}. Clients closed: {}.",
             clients.len()
         )));
+        self.lost_clients += clients.len();
         clients.into_iter().for_each(|client| self.end_stream(client));
         self.hang_up(id);
         self.lose_lanes(id, with_lanes);

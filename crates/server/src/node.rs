@@ -418,6 +418,8 @@ pub struct ConnectionCounts {
     pub handed_over: HandedOverList,
     /// The open ones that are trunks.
     pub trunks: AtomicUsize,
+    /// How often the proxies were asked to dial again.
+    pub redials: AtomicU64,
     /// The trunks of proxies, by their numbers.
     pub proxies:
         parking_lot::Mutex<std::collections::BTreeMap<u64, Arc<crate::client::trunk::Trunk>>>,

@@ -44,6 +44,7 @@ use parking_lot::Mutex;
 use self::shutdown_state::Shutdown;
 use self::users::Accounts;
 use crate::client::dialect::Dialects;
+use crate::client::session::Session;
 use crate::client::session::{Session, Via};
 use crate::cluster::Cluster;
 use crate::config::{Config, RawConfig};
@@ -336,6 +337,24 @@ impl Server {
     /// Adds an event of this moment to the timeline.
     pub fn note_event(&self, event: Event) {
         self.timeline.lock().add(event, now().0.unsigned_abs());
+    }
+
+    /// Counts an error reply to a client, also for its user and address.
+    pub fn count_error_of(&self, session: &Session, text: &str) {
+        self.count_error(text);
+        // Clients expect these, and strangers get the last ones.
+        let expected = ["NOSCRIPT", "BUSYGROUP", "NOAUTH", "WRONGPASS"];
+        let is_client = session.is_application() || session.is_lane || session.sender.is_some();
+        if is_client
+            && session.login.authenticated
+            && !expected.iter().any(|it| text.starts_with(it))
+        {
+            let host = match &session.sender {
+                Some(sender) => sender.address.parse().ok().map(|it: std::net::SocketAddr| it.ip()),
+                None => session.remote.address.host(),
+            };
+            self.users.failing.note((Some(session.username().to_vec()), host), now());
+        }
     }
 
     /// Counts an error reply by its code word.

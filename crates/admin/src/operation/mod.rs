@@ -7,6 +7,7 @@
 
 mod conditions;
 mod consent;
+mod cut_off;
 mod database_kinds;
 mod database_usage;
 mod dead_links;

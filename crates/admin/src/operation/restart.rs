@@ -12,7 +12,7 @@ use larder_cluster::layout::{Health, Node};
 
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
-use super::{conditions, restart_risks, steps};
+use super::{conditions, cut_off, restart_risks, steps};
 use crate::plan::{self, Draft, FailoverMode, Step};
 use crate::replies;
 use crate::survey::Survey;
@@ -34,7 +34,7 @@ type Restarter<'a> = &'a dyn Fn(&Node) -> Result<(), Failure>;
 pub struct RestartOptions<'a> {
     /// Without it, each node gets SHUTDOWN, and its supervisor has to start it again.
     pub restarter: Option<Restarter<'a>>,
-    /// Also restarts primaries that have no replica.
+    /// Also restarts primaries that have no replica, and nodes whose proxies cannot connect again.
     pub allows_downtime: bool,
     /// Also restarts the nodes that an interrupted run has restarted.
     pub starts_over: bool,
@@ -68,6 +68,14 @@ pub fn restart(session: &mut Session, options: RestartOptions<'_>) -> Result<Out
         ));
     }
     plan.warnings.extend(restart_risks::check(session, &pending, restart_risks::Order::InTurn)?);
+    match cut_off::stranded_proxies(session)? {
+        Some(problem) if !options.allows_downtime => {
+            return Err(Failure::new(problem).advise(
+                "Their logs say why. Give them the present folder `proxy` of the profile, or add --allow-downtime.",
+            ));
+        }
+        problem => plan.warnings.extend(problem),
+    }
     plan.tasks.extend(draft.steps.drain(..).map(|step| steps::task(&layout, step)));
     let ids: Vec<NodeId> = pending.iter().map(|node| node.id).collect();
     plan.tasks.push(Task::new(

@@ -183,6 +183,9 @@ pub struct RotatePassword {
     /// Keep accepting the old password, until the command is run without this option
     #[arg(long)]
     keep_old: bool,
+    /// Retire the old password although clients use it, and close their connections
+    #[arg(long, conflicts_with = "keep_old")]
+    close_holders: bool,
     #[command(flatten)]
     saving: Saving,
 }
@@ -371,8 +374,13 @@ impl RotatePassword {
         if user == own {
             pool.set_second_password(password.clone());
         }
-        let rotation =
-            Rotation { user, password: &password, keeps_old: self.keep_old, is_second_run };
+        let rotation = Rotation {
+            user,
+            password: &password,
+            keeps_old: self.keep_old,
+            is_second_run,
+            closes_holders: self.close_holders,
+        };
         let Target { address, conduct } = &self.target;
         conduct.run_with(pool, address, |session| {
             session.options.saves_files = !self.saving.no_save;

@@ -1,16 +1,23 @@
 //! Opens a trunk to a node, in a thread that may block, and says why a node cannot be used.
 
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use larder_admin::Address;
 use larder_cluster::NodeId;
-use larder_net::{Stream, TlsConfig};
+use larder_net::Stream;
 use larder_proxy::{Failure, UNSENT_BYTES_MAX};
 use larder_remote::{Access, Cause, Connection, Error};
+use larder_server::system::log::warning;
 
 use super::NODES_FILE;
+use super::authorities::Authorities;
+use super::state::StateFolder;
 use crate::endpoint::Endpoint;
 use crate::login::{self, Login};
 use crate::password_file;
@@ -22,7 +29,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where the first addresses and the login come from. Files are read for each dial, so a new password or CA needs no restart.
 pub enum Source {
-    Folder(PathBuf),
+    Folder(PathBuf, StateFolder),
     Named { seeds: Vec<Address>, access: Access, login: Box<Login> },
 }
 
@@ -34,14 +41,16 @@ pub struct Opened {
 }
 
 pub struct Dialer {
-    pub source: Source,
-    pub name: String,
+    source: Source,
+    name: String,
     /// Some node has accepted the login and the choice of TLS.
-    pub has_connected: AtomicBool,
+    has_connected: AtomicBool,
+    /// The last addresses of each name, for the time in which the resolver is down.
+    resolved: Mutex<BTreeMap<Address, Vec<SocketAddr>>>,
 }
 
 impl Source {
-    pub fn of(words: &[String], login: &Login) -> Result<Source, String> {
+    pub fn of(words: &[String], login: &Login, state: &StateFolder) -> Result<Source, String> {
         if let [word] = words
             && Path::new(word).is_dir()
         {
@@ -49,7 +58,7 @@ impl Source {
                 true => {
                     Err(format!("{word} has the login and the CA, so leave out the login options."))
                 }
-                false => Ok(Source::Folder(word.into())),
+                false => Ok(Source::Folder(word.into(), state.clone())),
             };
         }
         words.iter().filter(|word| word.contains('@')).for_each(|url| login::hide_argument(url));
@@ -64,14 +73,21 @@ impl Source {
     pub fn seeds(&self) -> Result<Vec<Address>, String> {
         self.access()?;
         match self {
-            Source::Folder(folder) => Ok(read(folder)?.into_iter().map(|it| it.address).collect()),
+            Source::Folder(folder, _) => {
+                Ok(read(folder)?.into_iter().map(|it| it.address).collect())
+            }
             Source::Named { seeds, .. } => Ok(seeds.clone()),
         }
     }
 
+    fn authorities(&self) -> Option<Authorities> {
+        let Source::Folder(folder, state) = self else { return None };
+        Some(Authorities::new(folder.join(CA_FILE), state))
+    }
+
     fn access(&self) -> Result<Access, String> {
         let folder = match self {
-            Source::Folder(folder) => folder,
+            Source::Folder(folder, _) => folder,
             Source::Named { access, login, .. } => {
                 return Ok(Access { tls: login.read_tls()?, ..access.clone() });
             }
@@ -80,8 +96,7 @@ impl Source {
         let first = endpoints
             .first()
             .ok_or_else(|| format!("{} names no node.", folder.join(NODES_FILE).display()))?;
-        let tls =
-            first.is_tls.then(|| TlsConfig::to_connect(&folder.join(CA_FILE), None)).transpose()?;
+        let tls = self.authorities().filter(|_| first.is_tls).map(|it| it.read()).transpose()?;
         let credentials = first.credentials(false);
         Ok(Access { user: credentials.user, password: credentials.password, tls })
     }
@@ -113,23 +128,47 @@ fn parse<'w>(words: impl Iterator<Item = &'w str>) -> Result<Vec<Endpoint>, Stri
 }
 
 impl Dialer {
+    pub fn new(source: Source, name: String) -> Dialer {
+        Dialer { source, name, has_connected: AtomicBool::new(false), resolved: Mutex::default() }
+    }
+
+    fn resolve(&self, address: &Address) -> io::Result<Vec<SocketAddr>> {
+        let found = (address.host.as_str(), address.port).to_socket_addrs().map(Vec::from_iter);
+        let mut resolved = self.resolved.lock().unwrap_or_else(PoisonError::into_inner);
+        found
+            .inspect(|found| drop(resolved.insert(address.clone(), found.clone())))
+            .or_else(|error| resolved.get(address).cloned().ok_or(error))
+    }
+
+    fn learn_authorities(&self, connection: &mut Connection) {
+        // A node that refuses the question has none to offer, or refuses the trunk too.
+        if let Some(authorities) =
+            self.source.authorities().filter(|_| connection.stream().is_tls())
+            && let Ok(pem) = connection.text(&["CLIENT", "PROXY", &self.name, "AUTHORITIES"])
+        {
+            authorities.learn(pem.as_bytes()).unwrap_or_else(|reason| warning(&reason));
+        }
+    }
+
     pub fn dial(&self, address: &Address) -> Result<Opened, Failure> {
         let access = self.source.access().map_err(Failure::Refused)?;
-        let began = Instant::now();
-        let mut connection = Connection::connect(address, CONNECT_TIMEOUT)
-            .map_err(|error| Failure::Unreachable(format!("{}.", Cause::from(error))))?;
-        let connecting = began.elapsed();
-        connection.set_timeout(REPLY_TIMEOUT);
+        let unreachable = |error| Failure::Unreachable(format!("{}.", Cause::from(error)));
+        let (addresses, began) = (self.resolve(address).map_err(unreachable)?, Instant::now());
+        let stream =
+            Stream::connect_to_any(addresses, None, CONNECT_TIMEOUT).map_err(unreachable)?;
+        let (connection, connecting) =
+            (Connection::over(stream, address, REPLY_TIMEOUT), began.elapsed());
         let explain = |error: Error| self.explain(&error, &access);
         let mut connection =
             Connection::begin(Ok(connection), address, &access).map_err(explain)?;
+        self.learn_authorities(&mut connection);
         let asked = Instant::now();
         match connection.text(&["CLIENT", "PROXY", &self.name]) {
             Ok(reply) => {
                 match reply.strip_prefix("OK ").and_then(|id| NodeId::parse(id.as_bytes())) {
                     Some(node) => {
                         self.has_connected.store(true, Ordering::Relaxed);
-                        // The first includes a look-up of the name, and the second the node's work.
+                        // The first includes the attempts at other addresses, and the second the node's work.
                         let round_trip = connecting.min(asked.elapsed());
                         let stream = connection.into_stream();
                         stream.limit_unsent(UNSENT_BYTES_MAX);
@@ -147,10 +186,10 @@ impl Dialer {
         let is_proven = self.has_connected.load(Ordering::Relaxed);
         let hint = match self.source {
             _ if is_proven && error.reply().is_none() => "",
-            Source::Folder(_) if error.is_login() => {
-                "; copy the folder `proxy` from the profile again"
+            Source::Folder(..) if error.is_login() => {
+                "; copy the files of the profile's folder `proxy` over the old ones"
             }
-            Source::Folder(_) => "",
+            Source::Folder(..) => "",
             Source::Named { .. } => login::hint(error, access),
         };
         let text = format!("{}{hint}.", error.cause.to_string().trim_end_matches('.'));

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -11,14 +11,18 @@ use larder_admin::Address;
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_net::{
-    AcceptError, Event, Interest, Listener, Mailbox, PeerAddr, Reactor, ReadOutcome, Ring,
-    SpareDescriptor, Stream, Token, Wait, WriteOutcome,
+    AcceptError, Event, Interest, Mailbox, PeerAddr, Reactor, ReadOutcome, Ring, SpareDescriptor,
+    Stream, Token, Wait, WriteOutcome,
 };
-use larder_proxy::{Action, ByNumber, ClientId, Failure, Proxy, Settings, TICK_MS, TrunkId};
+use larder_proxy::{
+    Action, ByNumber, ClientId, Failure, Opening, Proxy, Settings, TICK_MS, TrunkId,
+};
 use larder_server::system::clock::uptime_ms;
 use larder_server::system::log::{notice, warning};
 
+use super::crew::{Crew, Member};
 use super::dialing::{Dialer, Opened};
+use super::entrances::{Entrance, Purpose};
 use super::known_nodes::KnownNodes;
 
 /// The tokens of trunks and of entrances start here. Those of clients are their numbers.
@@ -28,22 +32,9 @@ const ENTRANCES: u64 = 1 << 63;
 const PORTION_BYTES: usize = 8 << 10;
 const BULK_BYTES: usize = 128 << 10;
 const ACCEPTS_MAX: usize = 64;
+const KEEPALIVE_S: u32 = 300;
 /// Clients that are still in a transaction or have not read their replies are closed after this time.
 const DRAIN_MS_MAX: i64 = 3000;
-
-/// A port or a Unix socket.
-pub struct Entrance {
-    pub listener: Listener,
-    pub is_reader: bool,
-    pub place: String,
-}
-
-impl Entrance {
-    pub fn describe(&self) -> String {
-        let purpose = if self.is_reader { "reads that may be stale" } else { "reads and writes" };
-        format!("Ready to accept connections on {}, for {purpose}.", self.place)
-    }
-}
 
 struct Socket {
     stream: Stream,
@@ -58,6 +49,9 @@ type Dialed = (Address, Result<Opened, Failure>);
 
 pub struct EventLoop {
     proxy: Proxy,
+    crew: Arc<Crew>,
+    /// Its place in the crew.
+    number: usize,
     reactor: Reactor,
     ring: Option<Ring>,
     /// `None` during the drain.
@@ -79,17 +73,22 @@ pub struct EventLoop {
 
 impl EventLoop {
     pub fn new(
+        (crew, number, reactor): (Arc<Crew>, usize, Reactor),
         settings: Settings,
         members: BTreeMap<NodeId, Address>,
         (entrances, dialer, known): (Arc<Vec<Entrance>>, Arc<Dialer>, Option<KnownNodes>),
     ) -> io::Result<EventLoop> {
-        let reactor = Reactor::new()?;
-        for (token, entrance) in (ENTRANCES..).zip(entrances.iter()) {
+        for (token, entrance) in
+            (ENTRANCES..).zip(entrances.iter()).filter(|it| it.1.purpose != Purpose::Http)
+        {
             reactor.register(&entrance.listener, Token(token), Interest::Read)?;
         }
         Ok(EventLoop {
             proxy: Proxy::new(settings, members, uptime_ms()),
-            ring: Ring::new().ok(),
+            // The ring would bypass TLS.
+            ring: Ring::new().ok().filter(|_| crew.tls.is_none()),
+            crew,
+            number,
             entrances: Some(entrances),
             spare: SpareDescriptor::new(),
             is_out_of_descriptors: false,
@@ -106,14 +105,21 @@ impl EventLoop {
         })
     }
 
-    /// Serves until `is_ending`, and drains. An error ends the other loops too.
-    pub fn run(mut self, is_ending: &AtomicBool) -> Result<(), String> {
-        let result = self.serve(is_ending);
-        is_ending.store(true, Ordering::Relaxed);
+    /// Serves until the crew is ending, and drains. An error ends the other loops too.
+    pub fn run(mut self) -> Result<(), String> {
+        let result = self.serve();
+        self.crew.is_ending.store(true, Ordering::Relaxed);
         result
     }
 
-    fn serve(&mut self, is_ending: &AtomicBool) -> Result<(), String> {
+    fn member(&self) -> &Member {
+        let Some(member) = self.crew.members.get(self.number) else {
+            unreachable!("each loop has a place")
+        };
+        member
+    }
+
+    fn serve(&mut self) -> Result<(), String> {
         let (mut events, mut now) = (Vec::new(), uptime_ms());
         let (mut next_tick, mut deadline) = (now, Millis(i64::MAX));
         while now < deadline && (self.entrances.is_some() || self.proxy.client_count() > 0) {
@@ -125,6 +131,11 @@ impl EventLoop {
             now = uptime_ms();
             self.proxy.set_time(now);
             events.iter().for_each(|event| self.on_event(*event));
+            if !self.member().arrivals.is_empty() {
+                let mut arrivals = Vec::new();
+                self.member().arrivals.drain(&mut arrivals);
+                arrivals.into_iter().for_each(|(stream, is_reader)| self.adopt(stream, is_reader));
+            }
             if !self.dialed.is_empty() {
                 self.take_dialed();
                 if self.proxy.is_refused_everywhere() {
@@ -135,8 +146,9 @@ impl EventLoop {
             if now >= next_tick {
                 next_tick = now.saturating_add(TICK_MS);
                 self.proxy.tick();
+                self.member().report(self.proxy.figures(), now);
             }
-            if is_ending.load(Ordering::Relaxed)
+            if self.crew.is_ending.load(Ordering::Relaxed)
                 && let Some(entrances) = self.entrances.take()
             {
                 notice("The proxy closes its clients once their requests are answered, and ends.");
@@ -178,7 +190,8 @@ impl EventLoop {
     }
 
     fn accept(&mut self, number: u64) {
-        let entrances = self.entrances.iter().flat_map(|all| all.iter());
+        let (entrances, crew) = (self.entrances.clone(), Arc::clone(&self.crew));
+        let entrances = entrances.iter().flat_map(|all| all.iter());
         let Some((_, entrance)) = (0..).zip(entrances).find(|(at, _)| *at == number) else {
             return;
         };
@@ -190,26 +203,49 @@ impl EventLoop {
                     return warning(&format!("Can't accept a client: {error}"));
                 }
                 Err(AcceptError::OutOfDescriptors) => {
-                    if !std::mem::replace(&mut self.is_out_of_descriptors, true) {
-                        warning(
-                            "New clients are refused, because no descriptor is left. Raise the limit of open files.",
-                        );
-                    }
                     self.spare.turn_away(&entrance.listener);
-                    return;
+                    return self.note_refusal();
                 }
             };
+            let stream = match crew.tls.as_ref().filter(|_| stream.peer().host().is_some()) {
+                Some(tls) => stream.with_tls(&tls.current()),
+                None => Ok(stream),
+            };
+            let Ok(stream) = stream else { continue };
+            let Some((number, member)) = crew.assign(self.number) else {
+                return self.note_refusal();
+            };
             self.is_out_of_descriptors = false;
-            let port =
-                if let PeerAddr::Tcp(peer) = stream.peer() { Some(peer.port()) } else { None };
-            let id = self.proxy.accept(entrance.is_reader, port);
-            match Socket::watch(&self.reactor, stream, id, Interest::Arrivals) {
-                Ok(socket) => drop(self.clients.insert(id, socket)),
-                Err(_) => self.proxy.close(id),
+            let is_reader = entrance.purpose == Purpose::Reads;
+            if number == self.number {
+                self.adopt(stream, is_reader);
+            } else {
+                member.arrivals.push((stream, is_reader));
+                member.arrivals.wake();
             }
-            // Its first request has often arrived already, and then shares a packet with the opening of its stream.
-            self.readable.push(id);
         }
+    }
+
+    fn note_refusal(&mut self) {
+        if !std::mem::replace(&mut self.is_out_of_descriptors, true) {
+            warning(
+                "New clients are refused, because no descriptor is left. Raise the limit of open files.",
+            );
+        }
+    }
+
+    fn adopt(&mut self, stream: Stream, is_reader: bool) {
+        let port = if let PeerAddr::Tcp(peer) = stream.peer() { peer.port() } else { 0 };
+        let is_remote = !stream.peer().is_local();
+        let id = self.proxy.accept(Opening { is_reader, is_remote, port, ticket: Vec::new() });
+        // Otherwise a client whose machine has gone would stay for ever.
+        stream.set_keepalive(if is_remote { KEEPALIVE_S } else { 0 });
+        match Socket::watch(&self.reactor, stream, id, Interest::Arrivals) {
+            Ok(socket) => drop(self.clients.insert(id, socket)),
+            Err(_) => self.proxy.close(id),
+        }
+        // Its first request has often arrived already, and then shares a packet with the opening of its stream.
+        self.readable.push(id);
     }
 
     fn take_dialed(&mut self) {
@@ -240,6 +276,7 @@ impl EventLoop {
                 Action::Write(id) => self.writable.push(id),
                 Action::Read(id) => self.unfinished.push(id),
                 Action::Close(id) => {
+                    self.member().clients.fetch_sub(1, Ordering::Relaxed);
                     // Unread input would cause a reset, which can destroy the last replies.
                     if let Some(socket) = self.clients.remove(&id).filter(|it| !it.has_hung_up) {
                         drop(socket.stream.read(&mut self.buffer));
@@ -372,7 +409,9 @@ impl EventLoop {
         match outcome {
             ReadOutcome::Bytes(count) => {
                 self.proxy.take_request(id, self.buffer.split_at(at).1.split_at(count).0);
-                if count == room || self.clients.get(&id).is_some_and(|it| it.has_hung_up) {
+                // With TLS, a short read does not show that the socket is empty.
+                let may_have_more = |it: &Socket| it.has_hung_up || it.stream.is_tls();
+                if count == room || self.clients.get(&id).is_some_and(may_have_more) {
                     self.unfinished.push(id);
                 }
             }

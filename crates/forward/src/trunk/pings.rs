@@ -65,7 +65,7 @@ impl Pings {
     }
 
     /// When something last arrived.
-    pub(super) fn heard(&self) -> Option<Millis> {
+    pub fn heard(&self) -> Option<Millis> {
         self.heard
     }
 

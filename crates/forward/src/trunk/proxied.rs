@@ -16,6 +16,8 @@ pub const UNRUN_BYTES_MAX: usize = WINDOW_BYTES;
 pub struct Opening {
     /// The stream is a client of the reader port.
     pub is_reader: bool,
+    /// The client is on another machine or in a container, so it needs a password. Release 0.8 must not get this.
+    pub is_remote: bool,
     /// The port in the client's address.
     pub port: u16,
     /// The [ticket](crate::ticket) of a stream that has moved; empty for a new client.
@@ -63,6 +65,8 @@ pub struct Directory {
     pub run: Option<u64>,
     /// The slots for which it takes [lanes](super::lanes), as their owner or with its copy; `None` with one shard.
     pub slots: Option<SlotSet>,
+    /// When this changes, the proxy dials the node again, to prove that it can and to learn its CAs.
+    pub dial_round: u64,
 }
 
 /// One node of a [`Directory`].
@@ -79,7 +83,8 @@ pub struct Member {
 impl Opening {
     /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
-        [&[self.is_reader.into()][..], &self.port.to_be_bytes(), &self.ticket].concat()
+        let kind = u8::from(self.is_reader) | u8::from(self.is_remote) << 1;
+        [&[kind][..], &self.port.to_be_bytes(), &self.ticket].concat()
     }
 
     /// Reads them.
@@ -88,7 +93,13 @@ impl Opening {
     /// They are too few.
     pub fn decode(bytes: &[u8]) -> Result<Opening, Malformed> {
         let mut reader = Reader(bytes);
-        Ok(Opening { is_reader: reader.flag()?, port: reader.u16_be()?, ticket: reader.0.to_vec() })
+        let kind = reader.byte()?;
+        Ok(Opening {
+            is_reader: kind & 1 != 0,
+            is_remote: kind & 2 != 0,
+            port: reader.u16_be()?,
+            ticket: reader.0.to_vec(),
+        })
     }
 }
 
@@ -126,6 +137,7 @@ impl Directory {
         out.extend(self.run.into_iter().flat_map(u64::to_be_bytes));
         let bitmap = self.slots.as_ref().map(SlotSet::to_bitmap);
         self.run.iter().for_each(|_| put_bytes(&mut out, bitmap.as_ref().map_or(&[], |it| it)));
+        out.extend(self.run.into_iter().flat_map(|_| self.dial_round.to_be_bytes()));
         out
     }
 
@@ -150,6 +162,7 @@ impl Directory {
             })?,
             run: reader.u64_be().ok(),
             slots: reader.bytes().ok().and_then(SlotSet::from_bitmap),
+            dial_round: reader.u64_be().unwrap_or(0),
         })
     }
 }
@@ -175,7 +188,7 @@ mod tests {
             place: prop::sample::Index,
             byte: u8,
         ) {
-            let opening = Opening { is_reader: port.is_multiple_of(2), port, ticket: bytes.clone() };
+            let opening = Opening { is_reader: port.is_multiple_of(2), is_remote: port > 9999, port, ticket: bytes.clone() };
             prop_assert_eq!(Opening::decode(&opening.encode()), Ok(opening));
             let remains = Remains { ticket: text.as_bytes(), unrun: &bytes };
             let encoded = remains.encode();
@@ -184,7 +197,7 @@ mod tests {
             let id = NodeId::random(&mut Rng::new(seed));
             let members = vec![Member { id, address: Address::new(&text, port), is_failed: true }];
             let directory =
-                Directory { standing: Standing::Doubtful, zone: text, shard: Some(id), members, run: Some(seed), slots: (port > 9999).then(SlotSet::all) };
+                Directory { standing: Standing::Doubtful, zone: text, shard: Some(id), members, run: Some(seed), dial_round: seed / 2, slots: (port > 9999).then(SlotSet::all) };
             let mut encoded = directory.encode();
             prop_assert_eq!(Directory::decode(&encoded), Ok(directory));
             *place.get_mut(&mut encoded) = byte;

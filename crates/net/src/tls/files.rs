@@ -119,6 +119,8 @@ struct Sides {
     servers: Option<Arc<ServerConfig>>,
     connect: Option<Arc<Outgoing>>,
     expiries: Expiries,
+    /// The CAs of the other servers, in PEM.
+    authorities: String,
     own: Option<Arc<CertifiedKey>>,
     /// Why a server with the same CAs would refuse this one as a server, and as a client.
     peer_refusals: [Option<String>; 2],
@@ -147,6 +149,7 @@ impl TlsConfig {
         if files.links || files.clients != ClientCertificates::Ignored {
             let authorities = authorities_of_servers(files)?;
             sides.expiries.authority = authorities.first_expiry();
+            sides.authorities = if files.links { authorities.to_pem() } else { String::new() };
             verifier = Some(crypto.verifier(authorities));
         }
         let own = crypto.identity(&files.own, "tls-key-file-pass")?;
@@ -216,6 +219,11 @@ impl TlsConfig {
         let shown = shown.map(|files| crypto.identity(files, "--key-pass")).transpose()?;
         let connect = Some(crypto.connect(crypto.verifier(authorities), shown, check, alias)?);
         Ok(TlsConfig { sides: Arc::new(Sides { connect, ..Sides::default() }), hosts: Vec::new() })
+    }
+
+    /// The CAs that it trusts for other servers, in PEM; empty if it has no encrypted links.
+    pub fn authorities(&self) -> &str {
+        &self.sides.authorities
     }
 
     /// The same rules for a connection to this host. Hosts from earlier calls remain as further names of the same server.

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64ct::{Base64, Encoding};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{
@@ -46,6 +47,17 @@ impl Authorities {
 
     pub fn is_empty(&self) -> bool {
         self.anchors.is_empty()
+    }
+
+    pub fn to_pem(&self) -> String {
+        let section = |certificate: &CertificateDer<'_>| {
+            let lines: Vec<String> = certificate.chunks(48).map(Base64::encode_string).collect();
+            format!(
+                "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
+                lines.join("\n")
+            )
+        };
+        self.certificates.iter().map(section).collect()
     }
 
     /// The one that expires first.

@@ -188,6 +188,8 @@ impl Sender {
         let stream = *network.last_id;
         let opening = Opening {
             is_reader: network.is_reader,
+            // Its home has been admitted, and only the ticket's login opens a lane.
+            is_remote: false,
             port: network.port,
             ticket: self.ticket.clone(),
         };

@@ -159,6 +159,8 @@ pub struct Login {
     pub is_limited: bool,
     /// The client has given the password, or none is needed.
     pub authenticated: bool,
+    /// The password that it has given.
+    pub password: Option<larder_acl::PasswordMark>,
     /// Wrong passwords that the client gave.
     pub wrong_passwords: u8,
     /// Since when the client may have to show the password.
@@ -479,6 +481,7 @@ impl Session {
                 user: None,
                 is_limited: false,
                 authenticated,
+                password: None,
                 wrong_passwords: 0,
                 unknown_since: now,
                 cleared: authenticated.then_some(PortRole::General),
@@ -576,6 +579,9 @@ impl Session {
         if !keeps_standing {
             self.set_standing(Standing::Unknown);
         }
+        self.login
+            .password
+            .take_if(|_| self.login.user.as_ref().is_none_or(|it| it.name() != user.name()));
         self.login.cleared = None;
         self.login.is_limited = !user.is_unlimited();
         self.login.user = Some(user);

@@ -33,6 +33,15 @@ pub enum Multiplexed {
     Stream(TrunkStream),
 }
 
+/// A connection that a proxy has made.
+#[derive(Clone, Copy, Default)]
+pub struct Dial {
+    /// The node's [round](crate::node::Node::dial_round) at that time.
+    pub round: u64,
+    /// The password that it has given.
+    pub password: Option<larder_acl::PasswordMark>,
+}
+
 /// The owner's end of a trunk.
 pub struct Trunk {
     /// The ID of its client.
@@ -41,6 +50,8 @@ pub struct Trunk {
     pub socket: Arc<Stream>,
     /// The name of the proxy, if it comes from one.
     pub proxy: Option<Vec<u8>>,
+    /// That proxy's latest connection to this node, which may have been only a test.
+    pub last_dial: Mutex<Dial>,
     streams: Mutex<Streams>,
     agenda: Agenda,
     is_on_agenda: AtomicBool,
@@ -62,8 +73,9 @@ impl Trunk {
             socket.limit_unsent(UNSENT_BYTES_MAX);
         }
         let (streams, is_on_agenda) = (Mutex::new(streams), AtomicBool::new(false));
-        let is_probed = AtomicBool::new(false);
-        let trunk = Trunk { number, socket, proxy, streams, agenda, is_on_agenda, is_probed };
+        let (is_probed, last_dial) = (AtomicBool::new(false), Mutex::default());
+        let trunk =
+            Trunk { number, socket, proxy, last_dial, streams, agenda, is_on_agenda, is_probed };
         trunk.put_on_agenda();
         Arc::new(trunk)
     }

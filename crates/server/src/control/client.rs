@@ -2,6 +2,7 @@
 //! others run in the exclusive section.
 
 mod filter;
+mod holders;
 mod import_guard;
 mod listing;
 mod tracking;
@@ -47,7 +48,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
 /// nobody is to be stopped for those.
 fn looks_at_others(args: Args<'_>) -> bool {
     let redirects = || (3..args.len()).any(|at| args.is(at, "REDIRECT"));
-    ["LIST", "KILL", "UNBLOCK", "PAUSE"].iter().any(|name| args.is(1, name))
+    ["LIST", "KILL", "HOLDERS", "UNBLOCK", "PAUSE"].iter().any(|name| args.is(1, name))
         || (args.is(1, "TRACKING") && redirects())
 }
 
@@ -110,6 +111,7 @@ const CLIENT: &[Command] = &[
         summary: "Returns the ID of the connection that gets this connection's invalidation messages.",
         ..SUB.with(Rules::LOCAL)
     },
+    holders::HOLDERS,
     Command {
         name: "id",
         arity: 2,
@@ -177,6 +179,7 @@ const CLIENT: &[Command] = &[
         usage: "timeout [WRITE | ALL]",
         ..ADMIN.with(Rules::LOCAL.one_node(ON_EACH_PRIMARY))
     },
+    holders::REDIAL,
     Command {
         name: "reply",
         arity: 3,
@@ -260,6 +263,8 @@ fn client(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
         "subscribers" => super::forwarding::take_subscribers(call, args)?,
         "setinfo" => set_info(call, args)?,
         "list" => list(call, args)?,
+        "holders" => holders::holders(call, args)?,
+        "redial" => holders::redial(call),
         "no-evict" => {
             call.session.modes.no_evict = on_off(args)?;
             call.reply().ok();

@@ -164,7 +164,10 @@ fn authenticate(
     let (server, now) = (call.runner.server, call.runner.now);
     server.held_settings().check_login()?;
     if let Some(user) = server.users.log_in(user, password) {
+        let mark =
+            server.users.note_login(&user, password, call.session.remote.address.host(), now);
         limits::log_in(server, call.session, user)?;
+        call.session.login.password = mark;
         operator::review(server, call.session);
         // What the former user began must not outlive that user's rights.
         if !super::user_changes::may_go_on_listening(server, call.session) {

@@ -39,23 +39,32 @@ pub const SUBSCRIBERS: Command = Command {
 /// The row of CLIENT PROXY. It is no administrative command, because its streams get no more than a new connection would.
 pub const PROXY: Command = Command {
     name: "proxy",
-    arity: 3,
+    arity: -3,
     since: "0.8.0",
     flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
     summary: "Internal: lets the connection carry the clients of `larder proxy`.",
-    usage: "name",
+    usage: "name [AUTHORITIES]",
     ..ROW
 };
 
 const PROXY_NAME_BYTES_MAX: usize = 300;
 
-/// Turns the connection into a proxy's trunk. The reply has this node's ID.
+/// Turns the connection into a proxy's trunk. The reply has this node's ID. With AUTHORITIES it only returns the cluster's CAs.
 pub fn begin_proxy(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
     if !server.cluster.is_on() {
         return Err(CommandError::text("ERR This instance has cluster support disabled"));
     }
-    if args.at(2).len() > PROXY_NAME_BYTES_MAX || call.in_exec || call.session.via == Via::Link {
+    if args.len() == 4 && args.is(3, "AUTHORITIES") {
+        let tls = server.node.certificates.current();
+        call.reply().bulk(tls.as_ref().map_or("", |it| it.authorities()).as_bytes());
+        return Ok(());
+    }
+    if args.len() > 3
+        || args.at(2).len() > PROXY_NAME_BYTES_MAX
+        || call.in_exec
+        || call.session.via == Via::Link
+    {
         return Err(CommandError::SYNTAX);
     }
     let table = server.cluster.table();

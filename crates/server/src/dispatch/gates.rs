@@ -341,7 +341,11 @@ impl CommandRunner<'_> {
                 return Outcome::Elsewhere(redirect);
             }
         };
-        self.server.count_error(&String::from_utf8_lossy(error.as_bytes()));
+        let text = String::from_utf8_lossy(error.as_bytes());
+        match is_probe {
+            true => self.server.count_error(&text),
+            false => self.server.count_error_of(session, &text),
+        }
         Outcome::Refused(error)
     }
 }

@@ -94,7 +94,8 @@ impl CommandRecorder<'_> {
     fn count_error(&mut self, session: &Session, reply: &[u8]) {
         if !session.running.error_is_counted.swap(false, Ordering::Relaxed) {
             self.stats.errors += 1;
-            self.server.count_error(&String::from_utf8_lossy(reply.get(1..).unwrap_or(&[])));
+            self.server
+                .count_error_of(session, &String::from_utf8_lossy(reply.get(1..).unwrap_or(&[])));
         }
     }
 

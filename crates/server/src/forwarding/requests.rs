@@ -231,7 +231,7 @@ fn refuse(server: &Server, session: &mut Session, entry: Entry, error: &CommandE
     if needs_one_shard(error) {
         multi_slot::note_refusal(server, session, entry.command.name);
     }
-    server.count_error(&String::from_utf8_lossy(error.as_bytes()));
+    server.count_error_of(session, &String::from_utf8_lossy(error.as_bytes()));
     codec::write_error(session, error);
 }
 

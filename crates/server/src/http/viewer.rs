@@ -39,6 +39,12 @@ pub fn log_in(server: &Arc<Server>, login: &Login<'_>) -> Option<UserView> {
             note_wrong_password(server, &credentials.user, login);
             return None;
         };
+        server.users.note_login(
+            &user,
+            &credentials.password,
+            Some(login.peer.ip().to_canonical()),
+            now(),
+        );
         let proof = if user.needs_no_password() { Proof::Nothing } else { Proof::Password };
         return Some(view(user, proof));
     }
@@ -59,7 +65,7 @@ fn user_of_certificate(server: &Server, login: &Login<'_>) -> Option<Arc<User>> 
 }
 
 fn note_wrong_password(server: &Server, username: &[u8], login: &Login<'_>) {
-    server.users.note_failed_login(username, &login.peer, now());
+    server.users.note_failed_login(username, &larder_net::PeerAddr::Tcp(login.peer), now());
     let entry = log::Entry {
         reason: "auth",
         context: "toplevel",

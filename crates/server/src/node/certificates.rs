@@ -2,6 +2,7 @@
 //! are for new connections. What is bad changes nothing. It must never know who shows them to whom.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use larder_net::tls::ciphers::is_obsolete_version;
@@ -18,6 +19,8 @@ pub struct Certificates {
     current: RwLock<Option<TlsConfig>>,
     /// Held from reading the files until they are in force, so that no other thread puts an older state in its place.
     seen: Mutex<Seen>,
+    /// How often they have been replaced.
+    renewals: AtomicU64,
 }
 
 /// The files as they were.
@@ -34,6 +37,15 @@ pub struct Seen {
 /// What changes with a file: when it was written, its length, and which one it is.
 type Stamp = Option<(SystemTime, u64, u64)>;
 
+impl super::Node {
+    /// It changes when the proxies must dial again: at a tool's request, and to learn new CAs.
+    #[inline]
+    pub fn dial_round(&self) -> u64 {
+        self.connected.redials.load(Ordering::Relaxed)
+            + self.certificates.renewals.load(Ordering::Relaxed)
+    }
+}
+
 impl Certificates {
     /// Those in force; `None` = nothing is encrypted.
     pub fn current(&self) -> Option<TlsConfig> {
@@ -49,6 +61,7 @@ impl Certificates {
     pub fn set(&self, seen: &mut Seen, stamps: Vec<Stamp>, tls: Option<TlsConfig>) {
         *seen = Seen { read: stamps, ..Seen::default() };
         *self.current.write() = tls;
+        self.renewals.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Reads certificates that are to replace those in force. Outside a cluster bus the peers may have other CAs, so a certificate

@@ -3,6 +3,7 @@
 //! Workers count in their own states. `collect` copies those figures into `reports`, and a `snapshot` sums the reports.
 //! The rows that `sections` lists turn a snapshot into samples (`metric`), and `info` is one way to print them.
 
+pub mod applications;
 mod caching;
 pub mod collect;
 mod definitions;
@@ -23,7 +24,6 @@ mod no_loss;
 pub mod past;
 mod paused;
 pub mod persistence;
-pub mod proxies;
 mod regions;
 pub mod replication;
 pub mod replication_status;

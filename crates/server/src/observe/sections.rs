@@ -3,9 +3,9 @@
 use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
-    caching, definitions, exposure, forwarding, lists, long_requests, memcached, memory, metrics,
-    miss_causes, modules, no_loss, persistence, proxies, regions, replication, search, settings,
-    shards, sizing, storage, turns, unevictable, upkeep, users, working_memory,
+    applications, caching, definitions, exposure, forwarding, lists, long_requests, memcached,
+    memory, metrics, miss_causes, modules, no_loss, persistence, regions, replication, search,
+    settings, shards, sizing, storage, turns, unevictable, upkeep, users, working_memory,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -54,7 +54,12 @@ pub const SECTIONS: &[Section] = &[
     section(
         "Clients",
         Shown::Usually,
-        &[&metrics::CLIENTS, &proxies::COUNTS, &long_requests::COUNTS, &long_requests::RUNNING],
+        &[
+            &metrics::CLIENTS,
+            &applications::COUNTS,
+            &long_requests::COUNTS,
+            &long_requests::RUNNING,
+        ],
     ),
     section(
         "Memory",
@@ -101,7 +106,7 @@ pub const SECTIONS: &[Section] = &[
         Shown::WithAll,
         &[&lists::EVICTIONS, &sizing::ESTIMATES, &shards::WARMING, &shards::RATES],
     ),
-    section("Proxies", Shown::WithAll, &[&proxies::PROXIES]),
+    section("Proxies", Shown::WithAll, &[&applications::PROXIES]),
     section("Definitions", Shown::WithAll, &[&definitions::DEFINITIONS]),
     section("Debug", Shown::Alone, &[&turns::DEBUG]),
 ];

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use larder_acl::PasswordMark;
 use larder_base::Slot;
 use larder_base::address::Address;
 use larder_base::hash::KeyHasher;
@@ -31,6 +32,9 @@ use crate::client::forwarding::Forwarding;
 use crate::client::session::Session;
 use crate::client::trunk::{Multiplexed, Trunk, TrunkStream};
 use crate::system::log::verbose;
+
+/// The trunk's address says nothing about such a client, so protected mode cannot judge it.
+const NEEDS_PASSWORD: &[u8] = b"-DENIED The proxy serves other addresses than loopback only if the user default has a password or is off\r\n";
 
 impl Server {
     /// Whether proxies must take their clients elsewhere.
@@ -66,6 +70,7 @@ impl Server {
             shard: me.and_then(|it| it.shard),
             members: table.nodes.iter().map(member).collect(),
             slots: lane_slots(&table, standing),
+            dial_round: self.node.dial_round(),
             run: Some(KeyHasher::new(0, 0).hash(self.run_id.as_bytes())),
         }
     }
@@ -77,6 +82,10 @@ impl Server {
         let service = if opening.is_reader { Service::Reader } else { Service::Forwarding };
         if stream.is_lane {
             return self.client_of_lane(stream, &opening, service, now);
+        }
+        if opening.is_remote && !self.protected.load(Ordering::Acquire) {
+            drop(stream.write(NEEDS_PASSWORD));
+            return None;
         }
         let admitted =
             self.admit_peer(stream.trunk.socket.peer(), service, |line| drop(stream.write(line)))?;
@@ -147,6 +156,12 @@ impl Server {
         Some((ticket.seal(self.ticket_secret().as_ref())?, ticket.session_digest()))
     }
 
+    /// The number by which a ticket names a password. Without the cluster's secret, it is no help in guessing that.
+    fn disguise(&self, password: PasswordMark) -> Option<u64> {
+        let tag = self.ticket_secret()?.sign_ticket(&password.0.get().to_be_bytes());
+        tag.first_chunk().copied().map(u64::from_be_bytes)
+    }
+
     /// A session without its scripts, writes and subscriptions.
     fn bare_ticket(&self, session: &Session, now: Millis) -> Option<Ticket> {
         let needs_login =
@@ -165,6 +180,7 @@ impl Server {
             last_write: None,
             unconfirmed: Unconfirmed::default(),
             digests: Vec::new(),
+            password: session.login.password.and_then(|it| self.disguise(it)).unwrap_or(0),
             listening: None,
         })
     }
@@ -224,7 +240,11 @@ impl Server {
         match &ticket.user {
             Some(name) => {
                 let user = self.users.all().find(name).filter(|user| user.is_enabled()).cloned();
-                session.log_in(user.ok_or("its user does not exist here, or is disabled")?);
+                let user = user.ok_or("its user does not exist here, or is disabled")?;
+                let mut marks = user.passwords().iter().map(|it| it.mark(name));
+                let password = marks.find(|it| self.disguise(*it) == Some(ticket.password));
+                session.log_in(user);
+                session.login.password = password;
                 session.login.authenticated = true;
             }
             None => session.login.cleared = None,

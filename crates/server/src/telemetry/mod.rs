@@ -9,6 +9,7 @@ pub mod histogram;
 pub mod hot_keys;
 pub mod key_events;
 pub mod latency;
+pub mod logins;
 pub mod mean_ttls;
 pub mod monitor;
 pub mod peaks;
@@ -19,6 +20,7 @@ pub mod snapshot_memory;
 pub mod stats;
 pub mod subjects;
 pub mod top_keys;
+pub mod troubles;
 
 /// The statistics of keys that KEYSTATS and CLUSTER SLOT-STATS report.
 #[derive(Default)]

@@ -32,8 +32,8 @@ const ARRIVAL_MS_MAX: i64 = 2000;
 /// A worker's dealings with proxies.
 #[derive(Default)]
 pub(super) struct Proxied {
-    /// The version of the routing table that they know, and whether they know that this node is leaving.
-    announced: (u64, bool),
+    /// The version of the routing table that they know, whether they know that this node is leaving, and the round of dials.
+    announced: (u64, bool, u64),
     /// The clients that are to move, with the proxy's wish and its time.
     moving: BTreeMap<u64, (Step, Millis)>,
     /// The subscribers that wait for such messages, and since when.
@@ -67,7 +67,11 @@ enum Progress {
 impl Worker {
     /// The replies of this turn have been written.
     pub(super) fn review_proxies(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        let current = (self.server.cluster.table().version, self.server.is_leaving());
+        let current = (
+            self.server.cluster.table().version,
+            self.server.is_leaving(),
+            self.server.node.dial_round(),
+        );
         if std::mem::replace(&mut self.proxied.announced, current) != current {
             for trunk in self.trunks.of_proxies() {
                 trunk.announce(self.server.directory_for(trunk).encode());

@@ -239,6 +239,7 @@ impl Worker {
             self.server.note_memory();
             self.server.note_snapshot_memory();
             self.server.node.expire_messages(self.now);
+            self.server.users.expire(self.now);
         }
     }
 

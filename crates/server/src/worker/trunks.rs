@@ -15,7 +15,7 @@ use super::Worker;
 use super::held_pops::HeldPop;
 use super::silent_trunks::Silence;
 use crate::client::connection::Client;
-use crate::client::trunk::{Agenda, Multiplexed, Trunk};
+use crate::client::trunk::{Agenda, Dial, Multiplexed, Trunk};
 use crate::control::client::end_wait;
 use crate::durability::gate::Passage;
 use crate::node::client_slots::WorkerState;
@@ -126,6 +126,7 @@ impl Worker {
             return self.close(state, token);
         };
         session.log_in(user);
+        let dial = Dial { round: self.server.node.dial_round(), password: session.login.password };
         let (number, socket) = (session.id, Arc::clone(&connection.stream));
         let trunk = Trunk::new(
             (number, proxy),
@@ -134,7 +135,13 @@ impl Worker {
             Arc::clone(&self.trunks.agenda),
         );
         if trunk.proxy.is_some() {
-            self.server.node.connected.proxies.lock().insert(number, Arc::clone(&trunk));
+            let mut all = self.server.node.connected.proxies.lock();
+            all.insert(number, Arc::clone(&trunk));
+            let is_own = |it: &&Arc<Trunk>| {
+                it.proxy == trunk.proxy && it.socket.peer().host() == trunk.socket.peer().host()
+            };
+            all.values().filter(is_own).for_each(|it| *it.last_dial.lock() = dial);
+            drop(all);
             trunk.announce(self.server.directory_for(&trunk).encode());
         }
         client.connection.multiplexed = Some(Multiplexed::Trunk(Arc::clone(&trunk)));

@@ -7,6 +7,7 @@ use super::by_node::{self, is_set};
 use super::change::{self, Change};
 use super::held::Held;
 use super::{DEFAULT_USER, Way, answering, choose_way, lock, secret, sentinels, stored};
+use crate::operation::cut_off;
 use crate::operation::failure::{Failure, Remedy};
 use crate::operation::session::{Outcome, Plan, Session, Task};
 use crate::replies;
@@ -25,6 +26,8 @@ pub struct Rotation<'a> {
     pub keeps_old: bool,
     /// An earlier run has set this password, so the clients may have it already.
     pub is_second_run: bool,
+    /// Closes the connections that have used an old password, instead of waiting for their clients.
+    pub closes_holders: bool,
 }
 
 /// The nodes that each round concerns.
@@ -93,6 +96,20 @@ pub fn rotate_password(session: &mut Session, rotation: Rotation<'_>) -> Result<
         return Err(failure
             .advise("Give the clients the new password, and run the command without --keep-old."));
     }
+    // The nodes and this tool switch by themselves.
+    let own = session.pool.access().user.as_deref().unwrap_or(DEFAULT_USER);
+    let is_for_clients = nodes.replicating.is_empty() && user != own;
+    if is_for_clients
+        && !(keeps_old || rotation.closes_holders)
+        && let Some(problem) = cut_off::holders(session, user, rotation.password)?
+    {
+        let first = match rotation.is_second_run {
+            true => "Give them the new password, restart them, and run the command again.",
+            false => "Add --keep-old, so that they have time to switch.",
+        };
+        return Err(Failure::new(problem)
+            .advise(format!("{first} If the old password has leaked, add --close-holders.")));
+    }
     if !keeps_old {
         plan.warnings.extend(sentinels::warning(session, &[rotation.retire()]));
         plan.warnings.push(match rotation.is_second_run {
@@ -113,6 +130,12 @@ pub fn rotate_password(session: &mut Session, rotation: Rotation<'_>) -> Result<
             }
             extend_by_node(&mut plan, rotation, nodes);
         }
+    }
+    if rotation.closes_holders {
+        plan.tasks.push(Task::new(
+            "Close the connections that have used an old password",
+            move |session| cut_off::close_holders(session, user, rotation.password),
+        ));
     }
     session.execute(&plan)
 }

@@ -3,6 +3,7 @@
 //! A finding is defined by one row, a [`Kind`], in one of this folder's tables. `larder cluster status`, `top`, the status page, the
 //! metrics and the manual's page of findings all derive from the rows.
 
+mod applications;
 mod availability;
 mod databases;
 mod nodes;
@@ -53,6 +54,8 @@ enum Find {
     Field(&'static str, fn(&str, &str) -> String),
     /// Like `Field`, but nodes with the same value share a finding.
     SharedField(&'static str, fn(&str, &str) -> String),
+    /// One for all nodes, whose field of INFO is a list of names. The function gets all those names.
+    Names(&'static str, fn(&str) -> String),
     /// One for each loss of such a domain that the cluster would not survive.
     Loss(fn(&Domain) -> bool),
     /// One for each difference of this topic. The function gets the names of the nodes, and a list of what differs after a colon.
@@ -73,15 +76,24 @@ pub struct Finding {
 impl Kind {
     /// All kinds of findings.
     pub fn all() -> impl Iterator<Item = &'static Kind> {
-        [availability::KINDS, nodes::KINDS, databases::KINDS, settings::KINDS, notices::KINDS]
-            .into_iter()
-            .flatten()
+        [
+            availability::KINDS,
+            nodes::KINDS,
+            databases::KINDS,
+            settings::KINDS,
+            applications::KINDS,
+            notices::KINDS,
+        ]
+        .into_iter()
+        .flatten()
     }
 
     /// The fields of INFO that findings read from [`Node::reports`].
     pub fn fields() -> impl Iterator<Item = &'static str> {
         Kind::all().filter_map(|kind| match kind.find {
-            Find::Field(field, _) | Find::SharedField(field, _) => Some(field),
+            Find::Field(field, _) | Find::SharedField(field, _) | Find::Names(field, _) => {
+                Some(field)
+            }
             Find::Once(_)
             | Find::Many(_)
             | Find::Node(_)
@@ -107,6 +119,10 @@ impl Kind {
                     groups.entry(value).or_default().push(node.id);
                 }
                 groups.iter().map(|(value, ids)| sentence(&layout.names(ids), value)).collect()
+            }
+            Find::Names(field, sentence) => {
+                let names = applications::union(reporting(field).map(|(_, list)| list));
+                names.iter().map(|names| sentence(names)).collect()
             }
             // Further losses are left out while the cluster is down.
             Find::Loss(_) if availability::is_down(layout) => Vec::new(),

@@ -66,37 +66,7 @@ pub(super) fn kill(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Co
     let filter = if old_form { Filter::address(args.at(2)) } else { Filter::for_kill(args)? };
     check_users(call, &filter)?;
     let now = call.runner.now;
-    let mut killed = 0;
-    if let Some(others) = &mut call.others {
-        for (worker, state) in others.iter_mut().enumerate() {
-            for (at, client_slot) in state.clients.iter_mut().enumerate() {
-                let generation = client_slot.generation();
-                if let Some(client) = client_slot
-                    .client
-                    .as_mut()
-                    .filter(|c| !c.session.is_gone() && filter.has(c.view(), now))
-                {
-                    let token = u64::from(generation) << 32 | at as u64;
-                    end(call.runner.server, Address { worker, token }, client);
-                    killed += 1;
-                }
-            }
-        }
-    }
-    let (replicas, primary) = links(call.runner.server);
-    for replica in replicas.iter().filter(|replica| filter.has(replica.client.view(), now)) {
-        replica.close();
-        killed += 1;
-    }
-    if let Some(primary) = primary.filter(|primary| filter.has(primary.view(), now)) {
-        primary.connection.stream.shutdown();
-        killed += 1;
-    }
-    let handed_over = call.runner.server.node.connected.handed_over.all();
-    for connection in handed_over.iter().filter(|it| filter.has(it.client.view(), now)) {
-        connection.close();
-        killed += 1;
-    }
+    let mut killed = end_others(call, |client| filter.has(client, now));
     if !filter.skip_me && filter.has(call.client(), now) {
         call.session.close();
         killed += 1;
@@ -107,6 +77,45 @@ pub(super) fn kill(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Co
         (false, count) => call.reply().integer(count),
     }
     Ok(())
+}
+
+/// Closes the other connections that are meant, and returns their number.
+pub(super) fn end_others(
+    call: &mut Call<'_, '_, '_>,
+    is_meant: impl Fn(ClientView<'_>) -> bool,
+) -> i64 {
+    let mut killed = 0;
+    if let Some(others) = &mut call.others {
+        for (worker, state) in others.iter_mut().enumerate() {
+            for (at, client_slot) in state.clients.iter_mut().enumerate() {
+                let generation = client_slot.generation();
+                if let Some(client) = client_slot
+                    .client
+                    .as_mut()
+                    .filter(|c| !c.session.is_gone() && is_meant(c.view()))
+                {
+                    let token = u64::from(generation) << 32 | at as u64;
+                    end(call.runner.server, Address { worker, token }, client);
+                    killed += 1;
+                }
+            }
+        }
+    }
+    let (replicas, primary) = links(call.runner.server);
+    for replica in replicas.iter().filter(|replica| is_meant(replica.client.view())) {
+        replica.close();
+        killed += 1;
+    }
+    if let Some(primary) = primary.filter(|primary| is_meant(primary.view())) {
+        primary.connection.stream.shutdown();
+        killed += 1;
+    }
+    let handed_over = call.runner.server.node.connected.handed_over.all();
+    for connection in handed_over.iter().filter(|it| is_meant(it.client.view())) {
+        connection.close();
+        killed += 1;
+    }
+    killed
 }
 
 /// The owner of a blocked request hears of the kill a moment later. An element that it takes until then must still reach the client.

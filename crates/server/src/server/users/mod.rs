@@ -8,12 +8,15 @@ pub mod log;
 mod roles;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
+use larder_acl::PasswordMark;
 use larder_acl::{
     Call, Catalog, CommandId, DEFAULT, Databases, Defaults, Digest, KeyUse, User, Users,
 };
 use larder_base::time::Millis;
+use larder_net::PeerAddr;
 use larder_store::DbIndex;
 use parking_lot::{Mutex, RwLock};
 
@@ -23,6 +26,8 @@ use crate::config::user_limits::LimitsByUser;
 use crate::config::{Config, PubsubDefault};
 use crate::telemetry::change_log::FailedLogins;
 use crate::telemetry::commandlog::ARG_BYTES_MAX;
+use crate::telemetry::logins::RecentLogins;
+use crate::telemetry::troubles::Troubles;
 
 /// The limits of the configuration, and the usage of the users that have limits or have had a connection.
 #[derive(Default)]
@@ -49,6 +54,12 @@ pub struct Accounts {
     /// ACL LOG.
     pub log: log::AclLog,
     failed_logins: FailedLogins,
+    /// The passwords that are in use.
+    pub logins: RecentLogins,
+    /// Those whose logins are refused.
+    pub refused: Troubles,
+    /// Those who get errors.
+    pub failing: Troubles,
     /// `rename-command` has left ACL alone.
     has_acl_command: bool,
     /// The settings that the cluster holds, which override the users of the files.
@@ -69,6 +80,9 @@ impl Accounts {
             catalog,
             log,
             failed_logins: FailedLogins::default(),
+            logins: RecentLogins::default(),
+            refused: Troubles::of_logins(),
+            failing: Troubles::of_errors(),
             has_acl_command,
             held,
         }
@@ -91,9 +105,32 @@ impl Accounts {
         self.users.read().find(name).filter(|user| user.admits(&digest)).cloned()
     }
 
-    /// Writes a failed login to the server's log.
-    pub fn note_failed_login(&self, name: &[u8], address: &dyn std::fmt::Display, now: Millis) {
-        self.failed_logins.record(self.all().find(name).map(|user| user.name()), address, now);
+    /// Remembers a successful login, and returns the mark of its password if the user needs one.
+    pub fn note_login(
+        &self,
+        user: &User,
+        password: &[u8],
+        host: Option<IpAddr>,
+        now: Millis,
+    ) -> Option<PasswordMark> {
+        let mark = (!user.needs_no_password()).then(|| Digest::of(password).mark(user.name()))?;
+        self.logins.note(mark, host, now);
+        Some(mark)
+    }
+
+    /// Counts a failed login, and writes it to the server's log.
+    pub fn note_failed_login(&self, name: &[u8], address: &PeerAddr, now: Millis) {
+        let users = self.all();
+        let name = users.find(name).map(|user| user.name());
+        self.failed_logins.record(name, address, now);
+        self.refused.note((name.map(<[u8]>::to_vec), address.host()), now);
+    }
+
+    /// Forgets the logins and failures that are no longer recent.
+    pub fn expire(&self, now: Millis) {
+        self.logins.expire(now);
+        self.refused.expire(now);
+        self.failing.expire(now);
     }
 
     /// Whether a login under this name has nothing to be checked against: there is no such user, and no user has a password.

@@ -1,0 +1,113 @@
+//! Finds the applications that a restart or the end of a password would cut off. Open connections stay logged in, so without these
+//! questions nothing would show until they end.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use larder_base::address::Address;
+
+use super::failure::Failure;
+use super::session::Session;
+use crate::info::Info;
+use crate::replies;
+
+/// It allows for a proxy's pause after a refusal, and for its dial.
+const DIAL_WAIT_MAX: Duration = Duration::from_secs(8);
+const POLL: Duration = Duration::from_millis(250);
+/// A message names at most so many.
+const NAMED_MAX: usize = 20;
+
+/// The nodes that answer, and whose INFO has this field with at least this value. Redis, Valkey and release 0.8 cannot tell.
+fn nodes_with(session: &Session, field: &str, least: u64) -> Vec<Address> {
+    let survey = session.survey();
+    let tells =
+        |info: &Info| info.number("silent_proxies").is_some() && info.number(field) >= Some(least);
+    let nodes = survey.layout.nodes.iter().filter(|node| survey.info(node.id).is_some_and(tells));
+    nodes.map(|node| node.address.clone()).collect()
+}
+
+fn list<'n>(names: impl ExactSizeIterator<Item = &'n String>) -> String {
+    let more = names.len().saturating_sub(NAMED_MAX);
+    let named: Vec<String> =
+        names.take(NAMED_MAX).map(|it| it.escape_debug().to_string()).collect();
+    named.join(", ") + &if more > 0 { format!(" and {more} more") } else { String::new() }
+}
+
+/// Lets the live proxies dial again. Returns a sentence about those that cannot.
+pub(super) fn stranded_proxies(session: &mut Session) -> Result<Option<String>, Failure> {
+    let nodes = nodes_with(session, "proxy_trunks", 1);
+    for reply in session.pool.each(&nodes, |node| node.call(&["CLIENT", "REDIAL"])) {
+        reply?;
+    }
+    let begun = Instant::now();
+    loop {
+        let mut owing = BTreeSet::new();
+        for text in session.pool.each(&nodes, |node| node.text(&["INFO", "proxies"])) {
+            let info = Info::parse(&text?);
+            let own = info.figures("proxy_", "owes_dial").filter(|(_, owes)| *owes > 0);
+            owing.extend(own.map(|(name, _)| name.replace("%3A", ":")));
+        }
+        if owing.is_empty() {
+            return Ok(None);
+        }
+        if begun.elapsed() > DIAL_WAIT_MAX {
+            return Ok(Some(format!(
+                "These proxies cannot connect again, so their applications would be cut off: {}.",
+                list(owing.iter())
+            )));
+        }
+        session.operator.progress("Waiting for the proxies to prove that they can connect again.");
+        std::thread::sleep(POLL);
+    }
+}
+
+/// Returns a sentence about the clients that use another password of this user. It waits until earlier logins have proved to be the
+/// last ones.
+pub(super) fn holders(
+    session: &mut Session,
+    user: &str,
+    password: &str,
+) -> Result<Option<String>, Failure> {
+    // A proxy that cannot dial keeps its last password, and is listed if that matters.
+    stranded_proxies(session)?;
+    let (nodes, begun) = (nodes_with(session, "proxy_trunks", 0), Instant::now());
+    loop {
+        let waited = i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX);
+        let mut ages = BTreeMap::new();
+        for reply in session.pool.each(&nodes, |it| it.call(&["CLIENT", "HOLDERS", user, password]))
+        {
+            for [holder, age] in replies::items(&reply?).as_chunks().0 {
+                let (age, known) =
+                    (age.as_integer().unwrap_or(-1), ages.entry(replies::lossy(holder)));
+                known.and_modify(|known: &mut i64| *known = age.min(*known)).or_insert(age);
+            }
+        }
+        if ages.is_empty() {
+            return Ok(None);
+        }
+        ages.retain(|_, age| *age < waited);
+        if !ages.is_empty() {
+            return Ok(Some(format!(
+                "Clients at these addresses still use the old password of user {user}, and could not connect again: {}.",
+                list(ages.keys())
+            )));
+        }
+        session.operator.progress("Waiting up to 20 s for further logins with the old password.");
+        std::thread::sleep(POLL);
+    }
+}
+
+/// Closes the connections that have logged in with another password of this user.
+pub(super) fn close_holders(
+    session: &mut Session,
+    user: &str,
+    password: &str,
+) -> Result<(), Failure> {
+    let nodes = nodes_with(session, "proxy_trunks", 0);
+    for reply in
+        session.pool.each(&nodes, |it| it.call(&["CLIENT", "HOLDERS", user, password, "KILL"]))
+    {
+        reply?;
+    }
+    Ok(())
+}
