@@ -244,3 +244,18 @@ tests:
             exp_annotations:
               summary: "The users of d differ from those of the other nodes."
               description: "`larder cluster status` names what differs."
+
+  - name: a proxy that all nodes miss raises one alert, and a short silence raises none
+    interval: 15s
+    input_series:
+      - { series: 'redis_silent_proxies{job="larder", instance="a"}', values: 0 1 1 0x4 1x8 }
+      - { series: 'redis_silent_proxies{job="larder", instance="b"}', values: 0 1 1 0x4 1x8 }
+    alert_rule_test:
+      - { eval_time: 90s, alertname: LarderProxySilent, exp_alerts: [] }
+      - eval_time: 4m
+        alertname: LarderProxySilent
+        exp_alerts:
+          - exp_labels: { job: larder, severity: critical }
+            exp_annotations:
+              summary: "A proxy of larder has fallen silent, so its applications may be cut off."
+              description: "`larder cluster status` names it."

@@ -133,7 +133,7 @@ fn report(arguments: &Arguments, old: Option<&State>, changes: &Changes) -> Stri
     }
     parts.extend(arguments.rotate_ca.map(|step| match step {
         CaStep::Trust => format!(
-            "Once all nodes, applications, backups and Prometheus use the new ca.crt, run:\n    larder init {folder} --rotate-ca issue"
+            "Running proxies learn the new CA by themselves. Once all nodes, other clients, backups and Prometheus use the new ca.crt, run:\n    larder init {folder} --rotate-ca issue"
         ),
         CaStep::Issue => format!("Once all nodes have their new certificates, run:\n    larder init {folder} --rotate-ca finish"),
         CaStep::Finish => "Give the clients the new ca.crt too. The old CA is no longer in it.".to_owned(),

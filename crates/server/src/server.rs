@@ -44,7 +44,6 @@ use parking_lot::Mutex;
 use self::shutdown_state::Shutdown;
 use self::users::Accounts;
 use crate::client::dialect::Dialects;
-use crate::client::session::Session;
 use crate::client::session::{Session, Via};
 use crate::cluster::Cluster;
 use crate::config::{Config, RawConfig};

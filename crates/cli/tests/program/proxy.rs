@@ -3,6 +3,7 @@
 mod lanes;
 mod outages;
 mod planned;
+mod service;
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -215,7 +216,7 @@ fn streams_are_ordinary_clients_with_their_own_login_and_limits() {
 fn a_single_server_and_an_open_address_are_refused_by_name() {
     let (server, folder) = (larder().start(), Folder::new("proxy"));
     for (options, phrase) in
-        [(&[][..], "it is a single server"), (&["--bind", "0.0.0.0"], "only on loopback")]
+        [(&[][..], "it is a single server"), (&["--bind", "0.0.0.0"], "--allow-plain-text")]
     {
         let output =
             command(&server.address(), &folder, free_ports(2)).args(options).output().unwrap();

@@ -32,7 +32,7 @@ fn a_silent_proxy_gets_no_job_and_its_workers_go_on_afterwards() {
         drop(departed);
         // This one is taken before the silence is known, and must go back.
         producer.ask(queues[0].1);
-        until("the requests are suspended", || blocked() == 0);
+        until("the requests are suspended", || blocked() == 0 && producer.ask(queues[0].2) == 1);
         for (_, push, ..) in &queues[1..] {
             producer.ask(*push);
         }

@@ -154,6 +154,6 @@ fn a_removed_node_hands_its_readers_over() {
     });
     let read = || readers.iter_mut().for_each(|it| assert_eq!(it.ask("GET key"), "value"));
     during(vec![Box::new(read)], || {
-        cluster.expect(&format!("remove @{primary} @{old} --allow-risk --yes"), 0, &[]);
+        cluster.expect(&format!("remove @{primary} @{old} --yes"), 0, &[]);
     });
 }
