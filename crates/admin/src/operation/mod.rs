@@ -10,6 +10,7 @@ mod consent;
 mod database_kinds;
 mod database_usage;
 mod dead_links;
+mod exposure;
 mod failure;
 mod first_split;
 mod keepers;

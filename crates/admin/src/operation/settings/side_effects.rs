@@ -15,8 +15,8 @@ use crate::info::Evicts;
 use crate::kept;
 use crate::keys::lasting::Lasting;
 use crate::operation::consent::{Consents, Harm};
+use crate::operation::exposure;
 use crate::operation::failure::Failure;
-use crate::operation::protection;
 use crate::operation::session::Session;
 use crate::restore::values::shown;
 
@@ -160,7 +160,7 @@ fn exposed_by_policy(session: &Session, id: NodeId, new: &str, sets_limit: bool)
     info.filter(|info| {
         info.evicts() != Evicts::Nothing || info.memory_limit().is_some() || sets_limit
     })
-    .map_or(0, |info| protection::exposed(info, Evicts::of(&new.to_ascii_lowercase()), false))
+    .map_or(0, |info| exposure::exposed(info, Evicts::of(&new.to_ascii_lowercase()), false))
 }
 
 fn about_unset_users(session: &mut Session, changes: &[Change]) -> Result<Vec<String>, Failure> {
