@@ -17,6 +17,9 @@ use crate::pool::Pool;
 use crate::replies::{self, lossy};
 use crate::survey::Survey;
 
+/// The option in which `apply` records the revision of a profile. It belongs to one cluster, so no backup has it.
+pub(crate) const PROFILE_REVISION: &str = "profile-revision";
+
 /// The options that all products and versions show in the same form, and with the same default.
 const PORTABLE: [&str; 7] = [
     "maxmemory",

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use larder_base::key_rule::{Effect, KeyRule};
 use larder_cluster::layout::Unevictable;
-use larder_config::key_groups::{KeyGroups, escape};
+use larder_config::key_groups::{KeyGroups, prefix_word};
 use larder_store::expendable::Expendable;
-use larder_store::kept::Kept;
+use larder_store::kept::{Keeping, Kept, known};
 use serde::Serialize;
 
 use crate::info::Info;
@@ -57,47 +58,62 @@ impl Info {
     }
 }
 
-/// The rules in a value of the option; `None` if it keeps nothing.
+/// The rules in a value of the option, without the built-in ones; `None` if it keeps nothing.
 pub(crate) fn rules(option: &str) -> Option<Kept> {
-    Kept::new(KeyGroups::parse(option).ok()?.rules())
+    Kept::new(&KeyGroups::parse(option).ok()?.rules(), false)
 }
 
 /// The rules with `evict` in a value of the option; `None` if it has none.
 pub(crate) fn expendable(option: &str) -> Option<Expendable> {
-    Expendable::new(KeyGroups::parse(option).ok()?.evict_rules())
+    Expendable::new(&KeyGroups::parse(option).ok()?.rules(), false)
 }
 
-/// Whether a new value of `key-groups` lacks a rule that keeps keys, or adds one that may exempt some.
+/// Whether a new value of `key-groups` keeps fewer keys, or some of them only within a smaller share.
 pub(crate) fn keeps_less(old: &str, new: &str) -> bool {
     let (Ok(old), Ok(new)) = (KeyGroups::parse(old), KeyGroups::parse(new)) else { return true };
-    let [old, new] = [&old, &new].map(|groups| BTreeSet::from_iter(groups.rules()));
-    old.difference(&new).any(|(_, _, keeps)| *keeps)
-        || new.difference(&old).any(|(_, _, keeps)| !keeps)
+    !released(&old, &new, false).is_empty()
 }
 
-/// The keys that the `old` value of `key-groups` keeps and the `new` one does not, each part in the words of a rule.
-pub(crate) fn released(old: &KeyGroups, new: &KeyGroups) -> Vec<String> {
-    let [before, after] = [old, new].map(|groups| Kept::new(groups.rules()));
-    let keeps = |rules: &Option<Kept>, db, key| rules.as_ref().is_some_and(|it| it.has(db, key));
-    // A key is kept exactly if the longest of these prefixes that it begins with is kept.
-    let prefixes: BTreeSet<&[u8]> =
-        [old, new].iter().flat_map(|it| it.rules()).map(|it| it.0).collect();
-    let (mut found, mut parts) = (Vec::<(&[u8], u8)>::new(), Vec::new());
-    for prefix in prefixes {
-        let is_named = |db: &u8| found.iter().any(|(it, own)| own == db && prefix.starts_with(it));
-        let lost =
-            (0..=u8::MAX).filter(|db| keeps(&before, *db, prefix) && !keeps(&after, *db, prefix));
+/// The percentage of the memory up to which a key is kept: 0 if it is not, and 100 if it always is.
+pub(crate) fn kept_percent(rules: Option<&Kept>, db: u8, key: &[u8]) -> u8 {
+    match rules.and_then(|rules| Some((rules, rules.keeping(db, key)?))) {
+        None => 0,
+        Some((_, Keeping::Always)) => 100,
+        Some((rules, Keeping::InShare(at))) => rules.shares().get(at).map_or(0, |it| it.percent),
+    }
+}
+
+/// A name that a rule selects, and that no rule for a longer prefix does.
+pub(crate) fn example(rule: &KeyRule<'_>) -> Vec<u8> {
+    [if rule.is_anywhere { b"\xff".as_slice() } else { b"" }, rule.prefix].concat()
+}
+
+/// The keys that the `old` value of `key-groups` keeps, and the `new` one does not or only within a smaller share, each part in the
+/// words of a rule. `with_known` includes the built-in rules in both.
+pub(crate) fn released(old: &KeyGroups, new: &KeyGroups, with_known: bool) -> Vec<String> {
+    let [before, after] = [old, new].map(|groups| Kept::new(&groups.rules(), with_known));
+    // A key is kept exactly as the longest of these prefixes that it has.
+    let known = known::rules().filter(|_| with_known).collect::<Vec<KeyRule<'_>>>();
+    let rules = old.rules().into_iter().chain(new.rules()).chain(known);
+    let prefixes: BTreeSet<KeyRule<'_>> =
+        rules.map(|rule| KeyRule { db: None, effect: Effect::None, ..rule }).collect();
+    let (mut found, mut parts) = (Vec::<(Vec<u8>, u8)>::new(), Vec::new());
+    for rule in prefixes {
+        let key = example(&rule);
+        let is_named = |db: &u8| found.iter().any(|(it, own)| own == db && key.starts_with(it));
+        let percent = |rules: &Option<Kept>, db| kept_percent(rules.as_ref(), db, &key);
+        let lost = (0..=u8::MAX).filter(|db| percent(&after, *db) < percent(&before, *db));
         let lost: Vec<u8> = lost.filter(|db| !is_named(db)).collect();
-        if lost.is_empty() {
-            continue;
-        }
-        let mut words =
-            Vec::from_iter((!prefix.is_empty()).then(|| format!("prefix={}", escape(prefix))));
+        let Some(left) = lost.iter().map(|db| percent(&after, *db)).min() else { continue };
+        let mut words = Vec::from_iter(
+            (!rule.prefix.is_empty()).then(|| prefix_word(rule.prefix, rule.is_anywhere)),
+        );
         // More databases than rules can name mean that the rule names none.
         if lost.len() <= usize::from(u8::MAX / 2) {
             words.extend(lost.iter().map(|db| format!("db={db}")));
         }
-        found.extend(lost.into_iter().map(|db| (prefix, db)));
+        words.extend((left > 0).then(|| format!("above {left}%")));
+        found.extend(lost.into_iter().map(|db| (key.clone(), db)));
         parts.push(words.join(" "));
     }
     parts
@@ -113,11 +129,12 @@ mod tests {
         for (new, parts) in [
             ("all prefix=a prefix=b keep other db=2 keep logs prefix=c db=1", &[][..]),
             ("", &["db=2", "prefix=a"]),
+            ("jobs prefix=a keep=20% queues db=2 keep", &["prefix=a above 20%"]),
             ("queues db=2 keep", &["prefix=a"]),
             ("jobs prefix=a keep more prefix=b keep", &["db=2"]),
             ("jobs prefix=a keep queues db=2 keep logs prefix=ab db=1", &["prefix=ab db=1"]),
         ] {
-            assert_eq!(released(&old, &KeyGroups::parse(new).unwrap()), parts, "{new}");
+            assert_eq!(released(&old, &KeyGroups::parse(new).unwrap(), false), parts, "{new}");
         }
     }
 

@@ -10,6 +10,7 @@ pub mod databases;
 pub mod geo;
 pub mod glob;
 pub mod hash;
+pub mod key_rule;
 pub mod limits;
 pub mod modules;
 pub mod number;

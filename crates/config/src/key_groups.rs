@@ -3,12 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use larder_base::key_rule::{Effect, KeyRule};
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
 use crate::user_limits::unescape;
 
 /// The name of the option.
 pub const OPTION: &str = "key-groups";
+
+/// The option that keeps the known sessions and jobs under `volatile-adaptive`.
+pub const KNOWN_OPTION: &str = "keep-sessions-and-jobs";
+/// The option that lets a volatile policy evict memcached items without an expiry.
+pub const ITEMS_OPTION: &str = "memcached-evict-items";
 
 const KEEP: &str = "keep";
 const EVICT: &str = "evict";
@@ -20,9 +26,12 @@ const FORM: &str = "write a group's name and then its keys, as in: jobs prefix=b
 /// The keys that have one of the prefixes and are in one of the databases. An empty set stands for any.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Group {
-    prefixes: BTreeSet<Vec<u8>>,
+    /// Each with whether it may stand anywhere in a name.
+    prefixes: BTreeSet<(Vec<u8>, bool)>,
     databases: BTreeSet<u8>,
     keeps: bool,
+    /// The percentage of the memory up to which it keeps keys with a TTL.
+    share: Option<u8>,
     /// Its strings can be evicted even without a TTL.
     evicts: bool,
 }
@@ -33,12 +42,22 @@ impl Group {
         match name.to_ascii_lowercase().as_str() {
             KEEP if name == word => self.keeps = true,
             EVICT if name == word => self.evicts = true,
-            "prefix" if value.is_empty() => return Err("prefix= needs at least one byte".into()),
-            "prefix" if value.contains(['*', '"', '\'']) => {
-                return Err("a prefix is not a pattern and takes no quotes. Leave them out, or write such a byte as %XX".into());
+            KEEP => {
+                let percent = value.strip_suffix('%').and_then(|number| number.parse().ok());
+                let percent = percent.filter(|percent| (1..100).contains(percent));
+                self.share = Some(percent.ok_or("keep= needs a share from 1% to 99%")?);
+                self.keeps = true;
             }
             "prefix" => {
-                self.prefixes.insert(unescape(value).ok_or("write a % in a prefix as %25")?);
+                let text = value.strip_prefix('*').unwrap_or(value);
+                if text.is_empty() {
+                    return Err("prefix= needs at least one byte besides a leading *".into());
+                }
+                if text.contains(['*', '"', '\'']) {
+                    return Err("a prefix is not a pattern and takes no quotes; only its first byte may be a *. Leave them out, or write such a byte as %XX".into());
+                }
+                let bytes = unescape(text).ok_or("write a % in a prefix as %25")?;
+                self.prefixes.insert((bytes, text != value));
             }
             "db" => {
                 let db = value.parse().map_err(|_| "db= needs a number from 0 to 255")?;
@@ -47,19 +66,31 @@ impl Group {
             _ => {
                 let word = word.escape_debug();
                 return Err(format!(
-                    "'{word}' is not a rule; use prefix=TEXT, db=N, keep or evict"
+                    "'{word}' is not a rule; use prefix=TEXT, db=N, keep, keep=N% or evict"
                 ));
             }
         }
         Ok(())
     }
 
-    fn selections(&self) -> impl Iterator<Item = (&[u8], Option<u8>)> {
-        let any_prefix = self.prefixes.is_empty().then_some(b"".as_slice());
-        self.prefixes.iter().map(Vec::as_slice).chain(any_prefix).flat_map(|prefix| {
+    /// One rule for each pair of prefix and database, without an effect.
+    fn selections(&self) -> impl Iterator<Item = KeyRule<'_>> {
+        let any_prefix = self.prefixes.is_empty().then_some((b"".as_slice(), false));
+        let prefixes = self.prefixes.iter().map(|(text, anywhere)| (text.as_slice(), *anywhere));
+        prefixes.chain(any_prefix).flat_map(|(prefix, is_anywhere)| {
             let any_db = self.databases.is_empty().then_some(None);
-            self.databases.iter().copied().map(Some).chain(any_db).map(move |db| (prefix, db))
+            let databases = self.databases.iter().copied().map(Some).chain(any_db);
+            databases.map(move |db| KeyRule { prefix, is_anywhere, db, effect: Effect::None })
         })
+    }
+
+    fn effect<'a>(&self, name: &'a str) -> Effect<'a> {
+        match self.share {
+            Some(percent) => Effect::KeepShare { group: name, percent },
+            None if self.keeps => Effect::Keep,
+            None if self.evicts => Effect::Evict,
+            None => Effect::None,
+        }
     }
 }
 
@@ -121,8 +152,9 @@ impl KeyGroups {
             return Err(format!("the group '{name}' cannot have both keep and evict"));
         }
         if let Some(known) = self.0.remove(name) {
-            let form =
-                |it: &Group| (it.keeps, it.evicts, it.prefixes.is_empty(), it.databases.clone());
+            // The advice to add a prefix with `keep` must also work for a group that has a share.
+            group.share = group.share.or(known.share).filter(|_| group.keeps);
+            let form = |it: &Group| (it.effect(name), it.prefixes.is_empty(), it.databases.clone());
             if form(&known) != form(&group) {
                 return Err(format!(
                     "the group '{name}' is defined twice, and a repeat may only add prefixes"
@@ -130,7 +162,7 @@ impl KeyGroups {
             }
             group.prefixes.extend(known.prefixes);
         }
-        let room = RULES_MAX.saturating_sub(self.evict_rules().len());
+        let room = RULES_MAX.saturating_sub(self.rules().len());
         if self.0.len() == GROUPS_MAX || group.selections().nth(room).is_some() {
             return Err(format!(
                 "at most {GROUPS_MAX} groups and {RULES_MAX} pairs of prefix and database are allowed"
@@ -145,17 +177,27 @@ impl KeyGroups {
         Ok(())
     }
 
-    /// Each prefix with its database, if it has one, and whether its keys are kept. Groups with `evict` are left out, because `keep`
-    /// wins over them.
-    pub fn rules(&self) -> Vec<(&[u8], Option<u8>, bool)> {
-        let groups = self.0.values().filter(|group| !group.evicts);
-        groups.flat_map(|it| it.selections().map(|(prefix, db)| (prefix, db, it.keeps))).collect()
+    /// One rule for each pair of prefix and database.
+    pub fn rules(&self) -> Vec<KeyRule<'_>> {
+        let rules = self.0.iter().flat_map(|(name, group)| {
+            group.selections().map(|rule| KeyRule { effect: group.effect(name), ..rule })
+        });
+        rules.collect()
     }
 
-    /// The prefixes and databases of all groups, and whether their strings can be evicted without a TTL.
-    pub fn evict_rules(&self) -> Vec<(&[u8], Option<u8>, bool)> {
-        let groups = self.0.values();
-        groups.flat_map(|it| it.selections().map(|(prefix, db)| (prefix, db, it.evicts))).collect()
+    /// The names of the groups.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
+
+    /// These groups, and those of `others`, each of which replaces the group of its name.
+    ///
+    /// # Errors
+    /// Two groups select the same keys, or there are too many rules.
+    pub fn overlaid(mut self, others: &KeyGroups) -> Result<KeyGroups, String> {
+        self.0.retain(|name, _| !others.has(name));
+        others.0.iter().try_for_each(|(name, group)| self.add(name, group.clone()))?;
+        Ok(self)
     }
 
     /// Whether a group has this name.
@@ -167,9 +209,11 @@ impl KeyGroups {
     pub(super) fn lines(&self) -> Vec<String> {
         let line = |(name, group): (&String, &Group)| {
             let mut words = vec![name.clone()];
-            words.extend(group.prefixes.iter().map(|it| format!("prefix={}", escape(it))));
+            words
+                .extend(group.prefixes.iter().map(|(text, anywhere)| prefix_word(text, *anywhere)));
             words.extend(group.databases.iter().map(|db| format!("db={db}")));
-            words.extend(group.keeps.then(|| KEEP.to_owned()));
+            let share = group.share.map(|percent| format!("={percent}%")).unwrap_or_default();
+            words.extend(group.keeps.then(|| format!("{KEEP}{share}")));
             words.extend(group.evicts.then(|| EVICT.to_owned()));
             words.join(" ")
         };
@@ -196,6 +240,11 @@ fn check_name(name: &str) -> Result<(), String> {
     }
 }
 
+/// The word of a rule that selects a prefix.
+pub fn prefix_word(prefix: &[u8], is_anywhere: bool) -> String {
+    format!("prefix={}{}", if is_anywhere { "*" } else { "" }, escape(prefix))
+}
+
 /// A prefix as it is written after `prefix=`.
 pub fn escape(prefix: &[u8]) -> String {
     const ESCAPED: &AsciiSet =
@@ -219,10 +268,28 @@ mod tests {
             ("a db=1 evict evict db=2 evict", &[true, true]),
         ] {
             let groups = KeyGroups::parse(text).unwrap();
-            let found: Vec<bool> = groups.evict_rules().iter().map(|rule| rule.2).collect();
+            let found: Vec<bool> =
+                groups.rules().iter().map(|it| it.effect == Effect::Evict).collect();
             assert_eq!((found.as_slice(), groups.to_string().as_str()), (evicting, text));
         }
         assert!(KeyGroups::parse("a db=1 keep evict").unwrap_err().contains("both"));
+    }
+
+    #[test]
+    fn a_share_and_a_leading_star_are_read_and_written() {
+        let text = "web prefix=*:s prefix=%2Ax keep=30%";
+        let groups = KeyGroups::parse(text).unwrap().with("web", &["prefix=y", "keep"]).unwrap();
+        assert_eq!(groups.to_string(), "web prefix=%2Ax prefix=*:s prefix=y keep=30%");
+        let effect = Effect::KeepShare { group: "web", percent: 30 };
+        assert_eq!(
+            groups.rules()[1],
+            KeyRule { prefix: b":s", is_anywhere: true, db: None, effect }
+        );
+        for wrong in
+            ["keep=0%", "keep=100%", "keep=30", "keep=", "prefix=*", "prefix=**a", "prefix=a*"]
+        {
+            assert!(KeyGroups::parse(&format!("web db=1 {wrong}")).is_err(), "{wrong}");
+        }
     }
 
     #[test]
@@ -232,7 +299,8 @@ mod tests {
             let prefix = rng.next_u64().to_le_bytes();
             let text = format!("a prefix={} keep b db=2", escape(&prefix));
             let groups = KeyGroups::parse(&text).unwrap();
-            assert_eq!(groups.rules(), [(&prefix[..], None, true), (&[][..], Some(2), false)]);
+            let kept = KeyRule::new(&prefix, None, Effect::Keep);
+            assert_eq!(groups.rules(), [kept, KeyRule::new(b"", Some(2), Effect::None)]);
             assert_eq!(groups.to_string(), text);
             let file = format!("key-groups {}", groups.lines().join("\nkey-groups "));
             let config = RawConfig::from_text("test", file.as_bytes()).unwrap().parse().unwrap();

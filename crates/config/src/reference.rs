@@ -150,7 +150,7 @@ pub fn takes(kind: Kind) -> String {
         Kind::Words(names) => format!("some of {}", names.join(", ")),
         Kind::Save => "pairs of seconds and changes".to_owned(),
         Kind::Seeds => "host[:port[@bus-port]] ...".to_owned(),
-        Kind::KeyGroups => "name [prefix=TEXT] [db=N] [keep or evict] ...".to_owned(),
+        Kind::KeyGroups => "name [prefix=TEXT] [db=N] [keep, keep=N% or evict] ...".to_owned(),
         Kind::UserLimits => "user [max-connections=N] [max-rate=N] ...".to_owned(),
         Kind::Bind => "up to 16 addresses".to_owned(),
         Kind::OutputLimits => "class, memory, memory, seconds".to_owned(),

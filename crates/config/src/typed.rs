@@ -115,6 +115,8 @@ config! {
     memcached_protocol: MemcachedProtocol = "memcached-protocol",
     /// Their clients may end the server.
     memcached_enable_shutdown: bool = "memcached-enable-shutdown",
+    /// Whether a volatile policy may evict memcached items that have no expiry.
+    memcached_evict_items: bool = "memcached-evict-items",
     /// Refuses foreign hosts while there is no password.
     protected_mode: ProtectedMode = "protected-mode",
     /// Connections waiting to be accepted.
@@ -141,6 +143,8 @@ config! {
     maxmemory_policy: EvictionPolicy = "maxmemory-policy",
     /// Groups of keys, which may be exempt from eviction.
     key_groups: KeyGroups = "key-groups",
+    /// Whether `volatile-adaptive` keeps the known sessions and jobs.
+    keep_sessions_and_jobs: bool = "keep-sessions-and-jobs",
     /// Keys looked at for each eviction.
     maxmemory_samples: u32 = "maxmemory-samples",
     /// Whether removals of keys and the causes of misses are recorded.
@@ -417,6 +421,8 @@ config! {
     cluster_slot_migration_log_max_len: usize = "cluster-slot-migration-log-max-len",
     /// What a starting node does with the settings in its data folder.
     stored_settings: StoredSettings = "stored-settings",
+    /// The last change of machines that `apply` has seen in a profile.
+    profile_revision: String = "profile-revision",
     /// Their file; `None` = the usual one.
     settings_file: Option<String> = "settings-file",
     /// Least important lines that are logged.
@@ -583,7 +589,7 @@ impl Default for Config {
 impl Config {
     /// An option whose value the other options do not allow, and the reason.
     pub(super) fn conflict(&self) -> Option<(&'static str, &'static str)> {
-        let last_db = self.key_groups.evict_rules().into_iter().filter_map(|(_, db, _)| db).max();
+        let last_db = self.key_groups.rules().into_iter().filter_map(|rule| rule.db).max();
         if last_db.is_some_and(|db| usize::from(db) >= self.databases_in_use()) {
             return Some((
                 key_groups::OPTION,

@@ -1,25 +1,55 @@
-//! The rules by which a volatile policy may evict strings that have no deadline. Like those of `kept`, they go by a key's name and
-//! database, so a record stores nothing for them.
+//! The rules by which a volatile policy may evict strings that have no deadline: those of a group with `evict`, and the items of
+//! memcached clients.
 
 use std::hash::BuildHasher;
 
+use larder_base::key_rule::{Effect, KeyRule};
 use rustc_hash::FxBuildHasher;
 
 use crate::kept::Kept;
+use crate::note;
+use crate::record::RecordRef;
+use crate::value::Kind;
 
-/// The rules of `key-groups`, of which at least one has `evict`. They match as those of [`Kept`] do.
+/// Which strings need no deadline to be evicted. A kept key stays all the same.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub struct Expendable(Kept);
+pub struct Expendable {
+    /// The rules match as those of kept keys do, with `evict` in the place of `keep`.
+    groups: Option<Kept>,
+    has_items: bool,
+}
 
 impl Expendable {
-    /// Takes rules of a prefix, a database and whether they have `evict`. `None` if no rule has it.
-    pub fn new(rules: Vec<(&[u8], Option<u8>, bool)>) -> Option<Expendable> {
-        Kept::new(rules).map(Expendable)
+    /// Takes the rules of `key-groups`, and whether memcached items are included. `None` if no string is.
+    pub fn new(rules: &[KeyRule<'_>], has_items: bool) -> Option<Expendable> {
+        let rules = rules.iter().map(|rule| KeyRule {
+            effect: if rule.effect == Effect::Evict { Effect::Keep } else { Effect::None },
+            ..*rule
+        });
+        let groups = Kept::new(&rules.collect::<Vec<_>>(), false);
+        (has_items || groups.is_some()).then_some(Expendable { groups, has_items })
     }
 
-    /// Whether a string with this name needs no deadline to be evicted. A kept key stays all the same.
+    /// Whether a group includes the string with this name.
     pub fn has_string(&self, db: u8, key: &[u8]) -> bool {
-        self.0.has(db, key)
+        self.groups.as_ref().is_some_and(|groups| groups.has(db, key))
+    }
+
+    /// Whether it includes the items of memcached clients.
+    pub fn has_items(&self) -> bool {
+        self.has_items
+    }
+
+    /// Only strings qualify, because a queue has no deadline either.
+    #[inline]
+    pub(crate) fn has(&self, db: u8, record: RecordRef<'_>) -> bool {
+        (self.has_items && db == 0 && record.note().is_some())
+            || (self.groups.is_some() && self.is_in_group(db, record))
+    }
+
+    #[inline(never)]
+    fn is_in_group(&self, db: u8, record: RecordRef<'_>) -> bool {
+        self.has_string(db, record.key()) && record.kind() == Kind::String
     }
 
     /// A number that tells these rules from others.
@@ -28,7 +58,8 @@ impl Expendable {
     }
 
     /// Whether a database can have such strings.
-    pub(crate) fn has_some_of(&self, db: u8) -> bool {
-        self.0.has_some_of(db)
+    pub fn has_some_of(&self, db: u8) -> bool {
+        (self.has_items && db == 0 && note::has_lasting_items())
+            || self.groups.as_ref().is_some_and(|groups| groups.has_some_of(db))
     }
 }

@@ -3,20 +3,30 @@
 //! due. It knows no record and no clock.
 //!
 //! Time goes in ticks of 64 ms here: a record is looked at when the tick of its deadline is over, so that
-//! it is due for certain. A mark is 0 (never expires), a fine code (a tick within the next 11 seconds) or a
+//! it is due for certain. A mark is 0 (never expires), a fine code (a tick within the next 10 seconds) or a
 //! coarse code (a unit of 8 seconds, wrapping after 9 minutes). Marks may lie about the lap but never about
 //! the moment within it: every candidate is checked against the record's own deadline.
+//!
+//! The highest marks also say that eviction has found the key to be kept, so that its samples pass over the record without
+//! reading it. They are coarse codes that wrap after 3 minutes, and one for a record that never expires.
 
 use larder_base::time::Millis;
 
 use crate::table::{groups::GROUPS, prefetch};
 
-const FINE_CODES: i64 = 191;
+const FINE_CODES: i64 = 167;
 const COARSE_CODES: i64 = 64;
+const KEPT_CODES: i64 = 23;
+/// The marks from this one on are those of kept keys.
+pub(crate) const FIRST_KEPT: u8 = 232;
+/// The mark of a kept key that never expires.
+pub(crate) const KEPT_FOREVER: u8 = 255;
+const _: () = assert!(1 + FINE_CODES + COARSE_CODES == FIRST_KEPT as i64);
+const _: () = assert!(FIRST_KEPT as i64 + KEPT_CODES == KEPT_FOREVER as i64);
 const TICK_SHIFT: u32 = 6;
 const COARSE_SHIFT: u32 = 13;
 /// Fine codes are given to deadlines at most this many ticks ahead, so that laps do not mix.
-const FINE_HORIZON: i64 = 183;
+const FINE_HORIZON: i64 = 159;
 
 /// A number of ticks since the epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +81,20 @@ pub fn mark(deadline: Option<Millis>, now: Millis) -> u8 {
     }
 }
 
+/// The mark that replaces `present` once a record with this deadline is known to be kept or not. A fine mark stays, and so does the
+/// unit of a coarse one, so the calendar need not change.
+#[inline]
+pub(crate) fn with_keeping(present: u8, deadline: Option<Millis>, is_kept: bool) -> u8 {
+    let is_fine = (1..=FINE_CODES).contains(&i64::from(present));
+    match (deadline.map(|when| when.0 >> COARSE_SHIFT), is_kept) {
+        _ if is_fine || is_kept == (present >= FIRST_KEPT) => present,
+        (None, true) => KEPT_FOREVER,
+        (None, false) => 0,
+        (Some(unit), true) => code(i64::from(FIRST_KEPT) + unit.rem_euclid(KEPT_CODES)),
+        (Some(unit), false) => code(1 + FINE_CODES + unit.rem_euclid(COARSE_CODES)),
+    }
+}
+
 fn code(value: i64) -> u8 {
     debug_assert!((1..=255).contains(&value), "a deadline's mark is a byte other than 0");
     value.to_le_bytes()[0]
@@ -88,7 +112,14 @@ impl Due {
     pub fn between(last: Tick, cut: Tick) -> Due {
         let (fine_from, from) = (last.0.max(cut.0 - FINE_CODES), last.moment().0 >> COARSE_SHIFT);
         let unit = cut.moment().0 >> COARSE_SHIFT;
-        let units = (unit - from).clamp(0, COARSE_CODES);
+        let coarse = |code: i64, codes: i64| {
+            let back = (unit - code).rem_euclid(codes);
+            if back <= (unit - from).clamp(0, codes) {
+                return 0;
+            }
+            // A deadline in the present unit has a fine mark by now: a coarse one means a later lap.
+            ((unit + codes - back) << (COARSE_SHIFT - TICK_SHIFT)) - cut.0
+        };
         let distance = |mark: i64| match mark - 1 {
             ..0 => i64::MAX,
             code @ 0..FINE_CODES => {
@@ -96,15 +127,9 @@ impl Due {
                 // As many ticks back as there were since the last sweep.
                 if ahead >= FINE_CODES - (cut.0 - fine_from) { 0 } else { ahead + 1 }
             }
-            code => {
-                let back = (unit - (code - FINE_CODES)).rem_euclid(COARSE_CODES);
-                if back <= units {
-                    return 0;
-                }
-                // A deadline in the present unit has a fine mark by now: a coarse one means a later lap.
-                let begins = (unit + COARSE_CODES - back) << (COARSE_SHIFT - TICK_SHIFT);
-                begins - cut.0
-            }
+            _ if mark == KEPT_FOREVER.into() => i64::MAX,
+            _ if mark >= FIRST_KEPT.into() => coarse(mark - i64::from(FIRST_KEPT), KEPT_CODES),
+            code => coarse(code - FINE_CODES, COARSE_CODES),
         };
         let mut table = [0; 256];
         for (mark, entry) in (0i64..).zip(&mut table) {

@@ -3,6 +3,25 @@
 //! Only a memcached client's write adds a note. A string without one shows a hash of its value as its CAS value, so a read
 //! never has to write.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+static HAS_LASTING_ITEMS: AtomicBool = AtomicBool::new(false);
+
+/// Whether this process has ever held an item without a deadline. Until then, eviction need not look at keys without one.
+#[inline]
+pub(crate) fn has_lasting_items() -> bool {
+    HAS_LASTING_ITEMS.load(Relaxed)
+}
+
+/// Records that an item has no deadline.
+#[inline]
+pub(crate) fn see_lasting_item() {
+    if !has_lasting_items() {
+        HAS_LASTING_ITEMS.store(true, Relaxed);
+    }
+}
+
 /// The flags, CAS value and marks of a string that a memcached client stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Note {
@@ -25,6 +44,8 @@ impl Note {
     pub const DICTATED: u8 = 1 << 2;
     /// The value was read since it was stored.
     pub const FETCHED: u8 = 1 << 3;
+    /// The item has no expiry, and only its note makes it evictable. So files and replicas need the note.
+    pub const EVICTABLE: u8 = 1 << 4;
 
     /// Whether the note has one of these marks.
     #[inline]
@@ -35,12 +56,12 @@ impl Note {
     /// Whether copies of the data need the note. Without any other note, a copy only refuses the old CAS value.
     #[inline]
     pub fn is_durable(self) -> bool {
-        self.flags != 0 || self.has(Note::STALE | Note::CLAIMED | Note::DICTATED)
+        self.flags != 0 || self.has(Note::STALE | Note::CLAIMED | Note::DICTATED | Note::EVICTABLE)
     }
 
     /// The note after a Redis command has changed a part of the value: the flags stay, and the old CAS value no longer matches.
     pub fn edited(self) -> Note {
-        Note { flags: self.flags, ..Note::default() }
+        Note { cas: 0, flags: self.flags, marks: self.marks & Note::EVICTABLE }
     }
 
     /// The CAS value, the flags and the marks, little-endian.

@@ -391,6 +391,9 @@ impl<'a> RecordMut<'a> {
     /// Overwrites an existing note. Returns false when the record has none.
     #[inline]
     pub(crate) fn overwrite_note(&mut self, note: Note) -> bool {
+        if self.raw.meta() & HAS_DEADLINE == 0 {
+            crate::note::see_lasting_item();
+        }
         // SAFETY: the record has room for a note there; we borrow exclusively.
         self.raw.note().map(|at| unsafe { ptr::write(at, note.to_bytes()) }).is_some()
     }

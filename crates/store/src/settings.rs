@@ -7,7 +7,7 @@ use larder_compression::Method;
 
 use crate::eviction::Eviction;
 use crate::expendable::Expendable;
-use crate::kept::Kept;
+use crate::kept::{Keeping, Kept};
 use crate::keyspace::DbIndex;
 use crate::record::RecordRef;
 use crate::value::Thresholds;
@@ -87,20 +87,29 @@ impl Settings {
         self.kept.as_ref().is_some_and(|kept| kept.has(db.0, record.key()))
     }
 
+    /// The position among [`Kept::shares`] of the group whose share a record counts towards.
+    #[inline]
+    pub(crate) fn share_of(&self, db: DbIndex, record: RecordRef<'_>) -> Option<usize> {
+        match self.kept.as_ref()?.keeping(db.0, record.key())? {
+            Keeping::InShare(group) => record.deadline().map(|_| group),
+            Keeping::Always => None,
+        }
+    }
+
+    /// Whether memcached items need their notes to be evicted without a deadline.
+    #[inline]
+    pub fn evicts_items(&self) -> bool {
+        self.expendable.as_ref().is_some_and(|rules| rules.has_items())
+    }
+
     #[inline]
     pub(crate) fn is_expendable(&self, db: DbIndex, record: RecordRef<'_>) -> bool {
-        self.expendable.as_ref().is_some_and(|rules| is_expendable(rules, db, record))
+        self.expendable.as_ref().is_some_and(|rules| rules.has(db.0, record))
     }
 
     pub(crate) fn keeps_all_of(&self, db: DbIndex) -> bool {
         self.kept.as_ref().is_some_and(|kept| kept.has_all_of(db.0))
     }
-}
-
-/// Whether a record needs no deadline to be evicted. Only strings qualify, because a queue has no deadline either.
-#[inline(never)]
-pub(crate) fn is_expendable(rules: &Expendable, db: DbIndex, record: RecordRef<'_>) -> bool {
-    rules.has_string(db.0, record.key()) && record.kind() == crate::value::Kind::String
 }
 
 impl Default for Settings {

@@ -24,7 +24,7 @@ use larder_heap::Heap;
 
 use self::addressing::{bucket_of, scan_step, twin_of};
 use self::bucket::Bucket;
-pub(crate) use self::sampling::Identity;
+pub(crate) use self::sampling::{Identity, Marks};
 use crate::record::{Raw, Record, RecordMut, RecordRef};
 
 const ADDRESS: u64 = (1 << 48) - 1;

@@ -777,7 +777,7 @@ impl<'k> View<'k> {
 
 /// When a sweep must look at a record: its deadline, or the earliest of its members'.
 #[inline]
-fn wake(record: RecordRef<'_>) -> Option<Millis> {
+pub(crate) fn wake(record: RecordRef<'_>) -> Option<Millis> {
     let own = record.deadline();
     match record.value() {
         Some(ValueRef::Hash(hash)) => own.into_iter().chain(hash.earliest_expiry()).min(),

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use larder_config::key_groups::KeyGroups;
 use larder_remote::{Connection, Error};
 use larder_store::expendable::Expendable;
 use larder_store::kept::Kept;
@@ -22,15 +21,18 @@ pub(crate) struct Lasting {
 }
 
 impl Lasting {
-    /// Samples all databases of a node, and leaves out the keys that `groups` keep.
-    pub(crate) fn sample(node: &mut Connection, groups: &KeyGroups) -> Result<Vec<Lasting>, Error> {
-        let (kept, mut found) = (Kept::new(groups.rules()), Vec::new());
+    /// Samples all databases of a node, and leaves out the `kept` keys.
+    pub(crate) fn sample(
+        node: &mut Connection,
+        kept: Option<&Kept>,
+    ) -> Result<Vec<Lasting>, Error> {
+        let mut found = Vec::new();
         in_each_database(node, |node, db| {
             let Ok(db) = db.parse::<u8>() else { return Ok(()) };
             let count = node.call(&["DBSIZE"])?.as_integer().unwrap_or(0).unsigned_abs();
             let names = node.pipeline(&vec![vec!["RANDOMKEY"]; SAMPLE])?;
             let names = names.iter().filter(|it| !it.is_error()).filter_map(|it| it.as_bytes());
-            let names = names.filter(|name| !kept.as_ref().is_some_and(|it| it.has(db, name)));
+            let names = names.filter(|name| !kept.is_some_and(|it| it.has(db, name)));
             let questions = names.clone().flat_map(|name| {
                 [
                     vec![b"TYPE".as_slice(), name],

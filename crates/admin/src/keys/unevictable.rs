@@ -2,13 +2,12 @@
 //! INFO need not be allowed to see the names of keys.
 
 use larder_cluster::layout::Node;
-use larder_config::key_groups::{self, KeyGroups};
-use larder_store::expendable::Expendable;
 
 use super::lasting::{self, Lasting};
 use super::{Census, Measured, Row};
+use crate::eviction_rules::{EvictionRules, Key, ValueKind};
 use crate::info::Evicts;
-use crate::{Info, Pool, Survey, kept, replies};
+use crate::{Info, Pool, Survey};
 
 const PREFIXES_MAX: usize = 3;
 const SHARE_MIN: f64 = 0.05;
@@ -32,10 +31,10 @@ impl Pool {
 
     fn propose_group(&mut self, node: &Node, info: &Info) -> Option<String> {
         node.unevictable.as_ref().filter(|it| it.lacks_ttl)?;
-        let option = self.call(&node.address, &["CONFIG", "GET", key_groups::OPTION]).ok()?;
-        let groups = KeyGroups::parse(replies::field_text(&option, key_groups::OPTION)).ok()?;
-        let expendable = Expendable::new(groups.evict_rules());
-        let mut sample = Lasting::sample(self.connection(&node.address).ok()?, &groups).ok()?;
+        let connection = self.connection(&node.address).ok()?;
+        let EvictionRules { groups, kept, expendable, .. } =
+            EvictionRules::read(connection).ok()??;
+        let mut sample = Lasting::sample(connection, kept.as_ref()).ok()?;
         sample.retain(|key| !key.is_in(expendable.as_ref()));
         let rules = lasting::propose(&sample, info.kept().bytes_without_ttl)?;
         let mut names =
@@ -44,16 +43,12 @@ impl Pool {
     }
 
     fn unevictable_prefixes(&mut self, node: &Node, info: &Info) -> Option<Vec<String>> {
-        let option = self.call(&node.address, &["CONFIG", "GET", key_groups::OPTION]).ok();
-        let option = option.as_ref().map_or("", |it| replies::field_text(it, key_groups::OPTION));
-        let (rules, expendable) = (kept::rules(option), kept::expendable(option));
-        let needs_ttl = info.evicts() == Evicts::KeysWithTtl;
+        let rules = EvictionRules::in_force(self.connection(&node.address).ok()?, info).ok()?;
         let stays = |db: u32, name: &[u8], key: &Measured| {
             let Ok(db) = u8::try_from(db) else { return false };
             // The sample does not tell types, so all keys of a group with `evict` pass for strings.
-            let is_expendable = expendable.as_ref().is_some_and(|it| it.has_string(db, name));
-            (needs_ttl && !key.has_ttl && !is_expendable)
-                || rules.as_ref().is_some_and(|it| it.has(db, name))
+            let key = Key { db, name, has_ttl: key.has_ttl, kind: ValueKind::String };
+            rules.keeps(db, name) || (info.evicts() != Evicts::Nothing && !rules.may_evict(key))
         };
         let found = Census::of_primary(self, node, info, &stays).ok()?.breakdown;
         let describe = |row: &Row| {

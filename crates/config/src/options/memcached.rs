@@ -36,6 +36,12 @@ pub(super) static ROWS: &[Row] = &[
         "Maximum size of a memcached item, including its key and 59 bytes of overhead. A change applies to new connections.",
     ),
     Row::new(
+        "memcached-evict-items",
+        Kind::Bool,
+        "no",
+        "Lets a volatile policy evict the items of memcached clients even if they have no expiry. Kept keys stay.",
+    ),
+    Row::new(
         "memcached-protocol",
         Kind::Choice(&["auto", "ascii", "binary"]),
         "auto",

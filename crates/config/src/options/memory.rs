@@ -27,7 +27,13 @@ pub(super) static ROWS: &[Row] = &[
         "key-groups",
         Kind::KeyGroups,
         "",
-        "Groups of keys, one on each line. Those with `keep` are never evicted, and the strings of those that end in `evict` need no TTL to be evicted. CONFIG SET replaces all lines.",
+        "Groups of keys, one on each line. Those with `keep` are never evicted, or with `keep=N%` only above that share of maxmemory. The strings of those that end in `evict` need no TTL to be evicted. CONFIG SET replaces all lines.",
+    ),
+    Row::new(
+        "keep-sessions-and-jobs",
+        Kind::Bool,
+        "yes",
+        "Under volatile-adaptive, keeps the keys of well-known session stores and job queues. Sessions and results may take half of maxmemory.",
     ),
     Row::new(
         "key-history",

@@ -32,6 +32,12 @@ pub(super) static ROWS: &[Row] = &[
     )
     .immutable(),
     Row::new(
+        "profile-revision",
+        Kind::Text,
+        "",
+        "Set by `larder cluster apply`, which refuses a profile from before the change of machines that this names.",
+    ),
+    Row::new(
         "settings-file",
         Kind::Text,
         "",

@@ -7,6 +7,7 @@ use std::time::Duration;
 use larder_store::eviction::census::KeptTotals;
 use larder_store::eviction::estimate::SIZES;
 use larder_store::eviction::recent::Recent;
+use larder_store::eviction::shares::Shares;
 use larder_store::eviction::{Eviction, Policy, Pool};
 use larder_store::per_thread::PerThread;
 use parking_lot::Mutex;
@@ -32,6 +33,8 @@ pub struct Evictions {
     pub recent: Mutex<Option<Recent<{ SIZES.len() }>>>,
     /// The keys that cannot be evicted, as last counted.
     pub kept: Mutex<KeptTotals>,
+    /// The key groups that have a share.
+    pub shares: Shares,
     pub(crate) evictors: PerThread<Mutex<Option<Box<Evictor>>>>,
     pub(crate) by_policy: [Book; POLICIES],
     excess: Mutex<Excess>,
@@ -40,6 +43,8 @@ pub struct Evictions {
 /// What a thread keeps from one eviction to the next.
 pub(crate) struct Evictor {
     pub pool: Pool,
+    /// The same for the keys of a group that is above its share.
+    pub excess_pool: Pool,
     /// A moving average of the bytes that a victim frees.
     pub usual_bytes: usize,
     /// When its last eviction began, and the bytes that it freed.
@@ -48,7 +53,12 @@ pub(crate) struct Evictor {
 
 impl Default for Evictor {
     fn default() -> Evictor {
-        Evictor { pool: Pool::default(), usual_bytes: 1024, last: None }
+        Evictor {
+            pool: Pool::default(),
+            excess_pool: Pool::default(),
+            usual_bytes: 1024,
+            last: None,
+        }
     }
 }
 
@@ -88,6 +98,7 @@ impl Default for Evictions {
             hit_ratios: Mutex::default(),
             recent: Mutex::default(),
             kept: Mutex::default(),
+            shares: Shares::default(),
             evictors: PerThread::default(),
             by_policy,
             excess: Mutex::default(),
@@ -129,7 +140,8 @@ impl Evictions {
     /// The bytes that this thread keeps for eviction; 0 while another thread of its shard uses them.
     pub fn own_bytes(&self) -> usize {
         let kept = self.evictors.own().try_lock();
-        kept.and_then(|kept| Some(kept.as_ref()?.pool.memory())).unwrap_or(0)
+        kept.and_then(|kept| kept.as_ref().map(|it| it.pool.memory() + it.excess_pool.memory()))
+            .unwrap_or(0)
     }
 
     pub(crate) fn note(&self, policy: EvictionPolicy, ages: &Ages) {

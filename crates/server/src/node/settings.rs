@@ -13,7 +13,7 @@ use larder_store::value::{HASH_PACKED_BYTES, SHARDED_ENTRIES};
 use larder_store::{Settings, Thresholds};
 
 use super::evictions::eviction_of;
-use crate::config::{Config, FieldTtlFormat, ValueCompression};
+use crate::config::{Config, EvictionPolicy, FieldTtlFormat, ValueCompression};
 
 /// Shorter strings gain too little from compression.
 const COMPRESSION_BYTES_MIN: usize = 128;
@@ -23,6 +23,10 @@ pub(crate) fn settings_of(config: &Config, hasher: KeyHasher) -> Settings {
     let eviction = eviction_of(config.maxmemory_policy, config.maxmemory_samples);
     // What is longer could not be read back from a file.
     let longest = usize::try_from(TEXT_BYTES_MAX).unwrap_or(usize::MAX);
+    let rules = config.key_groups.rules();
+    let keeps_known = config.keep_sessions_and_jobs
+        && config.maxmemory_policy == EvictionPolicy::VolatileAdaptive;
+    let evicts_items = config.memcached_evict_items && eviction.is_some_and(|it| it.volatile_only);
     Settings {
         thresholds: Thresholds {
             hash_entries: config.hash_max_listpack_entries,
@@ -44,8 +48,8 @@ pub(crate) fn settings_of(config: &Config, hasher: KeyHasher) -> Settings {
             hasher,
         },
         eviction,
-        kept: Kept::new(config.key_groups.rules()).map(Arc::new),
-        expendable: Expendable::new(config.key_groups.evict_rules()).map(Arc::new),
+        kept: Kept::new(&rules, keeps_known).map(Arc::new),
+        expendable: Expendable::new(&rules, evicts_items).map(Arc::new),
         eviction_bits: eviction.map_or(EvictionBits::LastAccess, Eviction::bits),
         lfu_log_factor: config.lfu_log_factor,
         lfu_decay_minutes: config.lfu_decay_time,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use larder_store::DbIndex;
 use larder_store::eviction::census::{Census, Exempt, KeptTotals};
+use larder_store::expendable::Expendable;
 
 use crate::node::chores;
 use crate::observe::metric::Metric;
@@ -32,6 +33,8 @@ struct Surveyor {
     /// The counts of changes, and the memory in use, when the last walk began.
     changes: [u64; 2],
     memory: usize,
+    /// What the shares of groups referred to then.
+    room: u64,
     ended: Option<Instant>,
 }
 
@@ -48,11 +51,15 @@ impl Surveyor {
         // In a full cache, unevictable data grows only by evicting other keys.
         let is_due = changes[1].abs_diff(self.changes[1]) > keys as u64 / 4
             || self::totals(server).unevictable_bytes() > server.node.config().maxmemory / 2
+            || !exceeded_shares(server).is_empty()
             || self.ended.is_none_or(|at| at.elapsed() >= rest);
         let has_changed = changes != self.changes && is_due
+            || server.room_for_shares() != self.room
             || memory.abs_diff(self.memory) > memory / MEMORY_CHANGE_SHARE;
         if has_changed && self.walk.is_none() {
             (self.walk, self.changes, self.memory) = (Some(Census::default()), changes, memory);
+            self.room = server.room_for_shares();
+            server.node.evictions.shares.begin_census();
         }
     }
 
@@ -66,12 +73,17 @@ impl Surveyor {
             unsharded: engine.keyspace.unsharded(),
         };
         if exempt != self.exempt {
-            (self.walk, self.exempt) = (Some(Census::default()), exempt);
+            (self.walk, self.exempt) = (Some(Census::thorough()), exempt);
         }
         if let Some(walk) = &mut self.walk
-            && let Some(totals) = walk.step(&engine.keyspace, &self.exempt)
+            && let Some((totals, share_bytes)) = walk.step(&engine.keyspace, &self.exempt)
         {
-            *server.node.evictions.kept.lock() = totals;
+            let evictions = &server.node.evictions;
+            let excess = self.exempt.kept.as_ref().map_or(0, |rules| {
+                let room = if evicts(server) { server.room_for_shares() } else { u64::MAX };
+                evictions.shares.end_census(rules, &share_bytes, room)
+            });
+            *evictions.kept.lock() = totals.without_excess(excess);
             (self.walk, self.ended) = (None, Some(Instant::now()));
         }
     }
@@ -98,6 +110,13 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
         surveyor.step(server);
         if surveyor.walk.is_some() { STEP_PAUSE } else { REVIEW_PAUSE }
     })
+}
+
+/// The names of the key groups that are above their shares.
+fn exceeded_shares(server: &Server) -> Vec<String> {
+    let Some(rules) = &server.node.engine.settings.kept else { return Vec::new() };
+    let shares = server.node.evictions.shares.exceeded(rules, crate::system::clock::now());
+    shares.iter().map(|share| share.group.clone()).collect()
 }
 
 fn if_evicting(server: &Server, figure: fn(&KeptTotals) -> u64) -> Value {
@@ -133,10 +152,11 @@ pub const UNEVICTABLE: &[Metric] = &[
     Metric::gauge(
         "evictable_keys_without_ttl",
         Number,
-        "Strings without a TTL that a volatile policy can evict because their key group has evict, as last counted.",
+        "Strings without a TTL that a volatile policy can evict because their key group has evict or they are memcached items, as last counted.",
         |s| {
             let settings = &s.server.node.engine.settings;
-            match settings.expendable.is_some()
+            let has_some = |rules: &Arc<Expendable>| (0..=u8::MAX).any(|db| rules.has_some_of(db));
+            match settings.expendable.as_ref().is_some_and(has_some)
                 && settings.eviction.is_some_and(|it| it.volatile_only)
             {
                 true => if_evicting(s.server, |totals| totals.expendable_keys),
@@ -168,6 +188,16 @@ pub const UNEVICTABLE: &[Metric] = &[
         "The size of the keys that are exempt from eviction and have a TTL.",
         |s| Count(totals(s.server).volatile_bytes),
     ),
+    Metric::gauge(
+        "key_groups_over_share",
+        Number,
+        "Key groups whose keys with a TTL exceed their share of the memory, or were evicted for that in the last five minutes.",
+        |s| Count(exceeded_shares(s.server).len() as u64),
+    ),
+    Metric::text("key_groups_over_share_names", "The names of those groups.", |s| {
+        let names = exceeded_shares(s.server);
+        if names.is_empty() { Absent } else { Value::Text(names.join(",")) }
+    }),
     Metric::gauge(
         "unsharded_data",
         Bytes,

@@ -14,7 +14,8 @@ use larder_engine::counts::Counts;
 use larder_engine::reporting::{self, Ready};
 use larder_engine::restrictions::Restriction;
 use larder_store::RecordRef;
-use larder_store::eviction::{Choice, NoVictim, SLOT_WAIT};
+use larder_store::eviction::shares::Excess;
+use larder_store::eviction::{Choice, NoVictim, Pool, SLOT_WAIT, Victim};
 
 use self::backlog::{BACKLOG, Backlog};
 use crate::node::evictions::{Ages, Evictor, TOLERATED};
@@ -57,7 +58,30 @@ fn paced(headroom: usize, freed: usize, since: Duration) -> usize {
     freed.saturating_mul(1000).checked_div(micros).unwrap_or(headroom).clamp(headroom / 8, headroom)
 }
 
+/// The next victim, and the group whose `excess` it belongs to. Other keys go while that group has none at hand.
+fn next_victim(
+    [pool, excess_pool]: [&mut Pool; 2],
+    choice: &Choice<'_>,
+    excess: Option<Excess>,
+    wanted: usize,
+    rng: &mut Rng,
+) -> Result<(Victim, Option<usize>), NoVictim> {
+    let of_group = match excess.map(|it| excess_pool.victim(&choice.among(it), wanted, rng)) {
+        Some(Ok(victim)) => return Ok((victim, excess.map(|it| it.group))),
+        Some(Err(reason)) => reason,
+        None => NoVictim::Exhausted,
+    };
+    let victim = pool.victim(choice, wanted, rng).map(|victim| (victim, None));
+    victim.map_err(|reason| if reason == NoVictim::Exhausted { of_group } else { reason })
+}
+
 impl Server {
+    /// The bytes that the shares of key groups refer to: `maxmemory`, and the part of the storage tier that values may fill.
+    pub fn room_for_shares(&self) -> u64 {
+        let tier = self.tier.get().map_or(0, |tier| tier.storage.usage().limit / 5 * 4);
+        self.node.config().maxmemory.saturating_add(tier)
+    }
+
     /// Evicts until as much has gone as memory was above the limit, and the `headroom`, or patience ends: then a later call goes on with
     /// it. What telling of that takes (invalidations, the journal) is nobody's reason to go. False if nothing more can
     /// go. While writes are held back the data stands still, and commands that may run go on; so it is while data is loading, of
@@ -97,6 +121,7 @@ impl Server {
             now,
             spares: None,
             is_urgent: false,
+            excess_of: None,
         };
         match self.tier.get() {
             None => self.evict(&choice, rng, stats, ready),
@@ -214,7 +239,7 @@ impl Server {
         let patience = patience(config.maxmemory_eviction_tenacity);
         // A thread that shares its shard may have the pool; fresh samples alone do nearly as well.
         let (mut kept, mut fresh) = (self.node.evictions.evictors.own().try_lock(), None);
-        let Evictor { pool, usual_bytes, last } =
+        let Evictor { pool, excess_pool, usual_bytes, last } =
             &mut **kept.as_deref_mut().unwrap_or(&mut fresh).get_or_insert_default();
         let (mut looked, mut vain, mut found) = (0u32, 0u32, true);
         let resting = BACKLOG.get().and_then(|backlog| backlog.limit(begun));
@@ -229,29 +254,34 @@ impl Server {
             excess => excess + headroom,
         };
         let (mut gone, mut ages) = (0usize, Ages::NONE);
+        let shares = &self.node.evictions.shares;
+        let excess = shares.excess(&choice, self.room_for_shares(), rng);
+        let mut repaid = 0;
         while gone < wanted && self.node.seems_above(goal) && !self.tier.makes_room(&self.node) {
             let expected = (wanted - gone).div_ceil((*usual_bytes).max(1));
             let is_within = |share: usize| self.node.memory_excess() < limit / share;
-            let victim = match pool.victim(&choice, expected, rng) {
-                Ok(victim) => victim,
-                Err(NoVictim::Held(..)) if is_within(held_victims::EXCESS_SHARE) => break,
-                Err(NoVictim::Held(db, slot)) if held.wait_for(db, slot) => {
-                    self.node.review_budget();
-                    break;
-                }
-                Err(NoVictim::Held(..)) => {
-                    choice.is_urgent = true;
-                    continue;
-                }
-                Err(NoVictim::Unfinished) if is_within(LOCKED_EXCESS_SHARE) => break,
-                Err(NoVictim::Unfinished) if begun.elapsed() < SEARCH_MAX => continue,
-                Err(reason) => {
-                    found = reason == NoVictim::Skipped
-                        && choice.spares.is_none()
-                        && is_within(LOCKED_EXCESS_SHARE);
-                    break;
-                }
-            };
+            let owing = excess.filter(|it| repaid < it.bytes);
+            let (victim, excess_of) =
+                match next_victim([pool, excess_pool], &choice, owing, expected, rng) {
+                    Ok(found) => found,
+                    Err(NoVictim::Held(..)) if is_within(held_victims::EXCESS_SHARE) => break,
+                    Err(NoVictim::Held(db, slot)) if held.wait_for(db, slot) => {
+                        self.node.review_budget();
+                        break;
+                    }
+                    Err(NoVictim::Held(..)) => {
+                        choice.is_urgent = true;
+                        continue;
+                    }
+                    Err(NoVictim::Unfinished) if is_within(LOCKED_EXCESS_SHARE) => break,
+                    Err(NoVictim::Unfinished) if begun.elapsed() < SEARCH_MAX => continue,
+                    Err(reason) => {
+                        found = reason == NoVictim::Skipped
+                            && choice.spares.is_none()
+                            && is_within(LOCKED_EXCESS_SHARE);
+                        break;
+                    }
+                };
             let (keyspace, at) = (&self.node.engine.keyspace, victim.at);
             let mut view = keyspace.view_none(&self.node.engine.settings, victim.db, now);
             view.limit_wait(|| SLOT_WAIT);
@@ -259,7 +289,11 @@ impl Server {
             looked += 1;
             if view.has_given_up() {
                 vain += 1;
-            } else if let Some(bytes) = view.evict(&victim.key) {
+            } else if let Some(bytes) = view.evict(&victim.key, excess_of) {
+                if excess_of.is_some() {
+                    repaid += (bytes + larder_store::table::BYTES_PER_KEY) as u64;
+                    choice.age_by_victim();
+                }
                 gone = gone.saturating_add(bytes);
                 *usual_bytes = *usual_bytes - *usual_bytes / 8 + bytes / 8;
                 ages.add(victim.idle_ms);
@@ -284,6 +318,7 @@ impl Server {
             }
         }
         if gone > 0 {
+            shares.note_evicted(gone as u64, excess.map(|it| Excess { bytes: repaid, ..it }), now);
             *last = Some((begun, gone));
             held.end_if_free(choice.keyspace);
         }

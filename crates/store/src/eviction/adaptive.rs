@@ -22,8 +22,8 @@ use std::sync::{Arc, OnceLock};
 
 use larder_base::time::Millis;
 
-pub use self::counts::Samples;
-use self::counts::{Counters, Counts, Sizes};
+use self::counts::{Counters, Counts};
+pub use self::counts::{Samples, Sizes};
 use self::floor::Floor;
 pub use self::floor::Sighting;
 use self::ghost::Ghost;

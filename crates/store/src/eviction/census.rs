@@ -1,16 +1,18 @@
 //! Measures the keys that cannot be evicted. It walks through all keys in small steps, because samples would miss the one queue
-//! that fills the memory.
+//! that fills the memory. On its way it corrects the marks by which eviction passes over kept keys.
 
 use std::sync::Arc;
 
 use larder_base::DatabaseSet;
 
+use super::draw::mark_keeping;
 use super::sampling::Held;
 use super::walk::Walk;
 use crate::expendable::Expendable;
-use crate::kept::Kept;
+use crate::expiry::FIRST_KEPT;
+use crate::kept::{Keeping, Kept};
 use crate::keyspace::{DbIndex, Keyspace, SlotGuard};
-use crate::settings::is_expendable;
+use crate::table::Marks;
 
 /// The buckets of one step, which takes a millisecond or two.
 const STEP_BUCKETS: usize = 4096;
@@ -39,6 +41,13 @@ pub struct KeptTotals {
 }
 
 impl KeptTotals {
+    /// Leaves out the bytes by which groups exceed their shares, because those can be evicted.
+    #[must_use]
+    pub fn without_excess(self, excess: u64) -> KeptTotals {
+        let bytes = self.bytes.saturating_sub(excess);
+        KeptTotals { bytes, volatile_bytes: self.volatile_bytes.saturating_sub(excess), ..self }
+    }
+
     /// The bytes that cannot be evicted, for either reason.
     pub fn unevictable_bytes(&self) -> u64 {
         self.bytes + self.persistent_bytes
@@ -63,17 +72,28 @@ pub struct Exempt {
 pub struct Census {
     walk: Walk,
     totals: KeptTotals,
+    share_bytes: Vec<u64>,
+    reads_all: bool,
 }
 
 impl Census {
-    /// Takes one step. Returns the totals if that ends the walk; the next step then begins another.
-    pub fn step(&mut self, keyspace: &Keyspace, exempt: &Exempt) -> Option<KeptTotals> {
-        let (Census { walk, totals }, mut read) = (self, 0);
+    /// The first walk after a change of the rules. It reads all databases, because any may have marks of the former rules.
+    pub fn thorough() -> Census {
+        Census { reads_all: true, ..Census::default() }
+    }
+
+    /// Takes one step. If that ends the walk, it returns the totals, and the bytes that count towards each of [`Kept::shares`].
+    pub fn step(&mut self, keyspace: &Keyspace, exempt: &Exempt) -> Option<(KeptTotals, Vec<u64>)> {
+        let Census { walk, totals, share_bytes, reads_all } = self;
+        let mut read = 0;
         let kept = exempt.kept.as_deref();
+        share_bytes.resize(kept.map_or(0, |kept| kept.shares().len()), 0);
+        let mut mismarked = Vec::new();
         let databases = (0..=u8::MAX).take(keyspace.databases()).map(DbIndex);
         let wanted: Vec<DbIndex> = databases
             .filter(|db| {
-                kept.is_some_and(|kept| kept.has_some_of(db.0))
+                *reads_all
+                    || kept.is_some_and(|kept| kept.has_some_of(db.0))
                     || exempt.unsharded.contains(db.0)
                     || (exempt.persistent && keyspace.len(*db) > keyspace.volatile_len(*db))
             })
@@ -82,29 +102,34 @@ impl Census {
             let Some((db, slot)) = walk.slot(keyspace, |db| wanted.contains(&db)) else {
                 totals.expendable_rules =
                     exempt.expendable.as_ref().map(|rules| rules.fingerprint());
-                return Some(std::mem::take(totals));
+                return Some((std::mem::take(totals), std::mem::take(share_bytes)));
             };
-            let data = keyspace.lock_physical_soon(keyspace.physical(db), slot)?;
+            let mut data = keyspace.lock_physical_soon(keyspace.physical(db), slot)?;
             let buckets = walk.buckets(&data.table);
             read += buckets.len().max(1);
-            data.table.prefetch_heads(buckets.clone(), false);
-            data.table.sample(buckets, false, |record, _| {
+            data.table.prefetch_heads(buckets.clone(), Marks::ALL);
+            data.table.sample(buckets, [Marks::ALL; 2], |record, place, _| {
+                let keeping = kept.and_then(|kept| kept.keeping(db.0, record.key()));
+                if keeping.is_some() != (data.table.mark(place) >= FIRST_KEPT) {
+                    mismarked.push((place, keeping.is_some()));
+                }
                 if exempt.unsharded.contains(db.0) {
                     totals.unsharded_bytes += Held::footprint(record) as u64;
                 }
-                if kept.is_some_and(|kept| kept.has(db.0, record.key())) {
+                if let Some(keeping) = keeping {
                     let bytes = Held::footprint(record) as u64;
                     let volatile = u64::from(record.deadline().is_some());
                     totals.keys += 1;
                     totals.volatile_keys += volatile;
                     totals.bytes += bytes;
                     totals.volatile_bytes += volatile * bytes;
-                } else if exempt.persistent && record.deadline().is_none() {
-                    if exempt
-                        .expendable
-                        .as_ref()
-                        .is_some_and(|rules| is_expendable(rules, db, record))
+                    if let Keeping::InShare(group) = keeping
+                        && let Some(sum) = share_bytes.get_mut(group)
                     {
+                        *sum += volatile * bytes;
+                    }
+                } else if exempt.persistent && record.deadline().is_none() {
+                    if exempt.expendable.as_ref().is_some_and(|rules| rules.has(db.0, record)) {
                         totals.expendable_keys += 1;
                     } else {
                         totals.persistent_keys += 1;
@@ -112,6 +137,9 @@ impl Census {
                     }
                 }
             });
+            for (place, is_kept) in mismarked.drain(..) {
+                mark_keeping(&mut data.table, place, is_kept);
+            }
             SlotGuard::unlock_fair(data);
         }
         None

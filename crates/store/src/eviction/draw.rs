@@ -4,6 +4,9 @@
 //! steps that each prefetch what the next one reads, and takes all records of a few neighbouring buckets from each slot. The keyed
 //! hash spreads keys over buckets, so neighbours are as independent as separate draws. Every visit reads the same fraction of its
 //! slot, which makes all keys equally likely.
+//!
+//! A record that turns out to be kept gets a mark that says so, and later samples pass over it without a cache miss. The mark is
+//! only a hint: the census corrects it after a change of the rules, and the searches that follow fruitless samples ignore it.
 
 use std::ops::Range;
 
@@ -14,8 +17,9 @@ use super::adaptive::{KeyId, Samples, Sighting};
 use super::giants::Giants;
 use super::patience::Patience;
 use super::{Choice, Policy, weight};
+use crate::expiry::{self, FIRST_KEPT, KEPT_FOREVER};
 use crate::keyspace::{DbIndex, SlotGuard};
-use crate::table::{Identity, Table};
+use crate::table::{Identity, Marks, Place, Table};
 
 /// Records that a visit to an average slot takes.
 const RUN: usize = 8;
@@ -54,6 +58,26 @@ pub(super) struct Draw<'a> {
     pub samples: Samples,
     pub rng: &'a mut Rng,
     pub found: &'a mut Vec<Candidate>,
+    /// How many records a visit takes for each that it wants, because the others are kept.
+    pub stretch: usize,
+    pub scrutiny: Scrutiny,
+}
+
+/// How a draw tells kept keys from others.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scrutiny {
+    /// By their marks alone. No kept key was met of late, so only victims are compared with the rules.
+    Marks,
+    /// By their marks, and else by the rules.
+    MarksAndRules,
+    /// By the rules alone.
+    Rules,
+}
+
+/// Records in a record's mark whether it is kept.
+pub(super) fn mark_keeping(table: &mut Table, place: Place, is_kept: bool) {
+    let wake = crate::view::wake(table.at(place));
+    table.set_mark(place, expiry::with_keeping(table.mark(place), wake, is_kept));
 }
 
 impl<'a> Draw<'a> {
@@ -70,7 +94,8 @@ impl<'a> Draw<'a> {
         self.sample_giants(from_giants, giants);
         let ordinary = giants.all_keys - giants.keys();
         let goal = self.drawn() + wanted - from_giants;
-        let per_visit = (ordinary / slots).clamp(1, RUN);
+        let run = RUN * self.stretch;
+        let per_visit = (ordinary / slots).clamp(1, run);
         let effort = self.choice.spares.map_or(1, |_| SPARING_EFFORT);
         let mut visits_left = 2 * effort * (VISITS_TOGETHER + wanted);
         while self.drawn() < goal && visits_left > 0 {
@@ -90,7 +115,7 @@ impl<'a> Draw<'a> {
                 if in_slot > 0 {
                     // A new giant gives no more than the largest ordinary slot.
                     let whole = ordinary.max(in_slot * slots / 8);
-                    visits.push(self.plan(slot, &data.table, RUN * slots, whole));
+                    visits.push(self.plan(slot, &data.table, run * slots, whole));
                 }
             }
             self.read(&visits);
@@ -99,14 +124,14 @@ impl<'a> Draw<'a> {
 
     fn sample_giants(&mut self, mut wanted: usize, giants: &Giants) {
         while wanted > 0 {
-            let run = wanted.min(2 * RUN);
+            let run = wanted.min(2 * RUN * self.stretch);
             wanted -= run;
             let Some(slot) = giants.slot_of(self.rng.below_usize(giants.keys())) else { return };
-            let Some(data) = self.lock(slot) else { continue };
+            let Some(mut data) = self.lock(slot) else { continue };
             let keys = data.in_scope(self.choice.needs_deadline(self.db));
             if keys > 0 {
                 let Visit { buckets, .. } = self.plan(slot, &data.table, run, keys);
-                self.read_locked(slot, buckets, &data.table);
+                self.read_locked(slot, buckets, &mut data.table);
             }
         }
     }
@@ -137,9 +162,9 @@ impl<'a> Draw<'a> {
     }
 
     /// Scores some buckets of a slot that the caller holds.
-    pub fn read_locked(&mut self, slot: u16, buckets: Range<usize>, table: &Table) {
-        table.prefetch_heads(buckets.clone(), self.choice.needs_deadline(self.db));
-        self.score(&Visit { slot, buckets }, table);
+    pub fn read_locked(&mut self, slot: u16, buckets: Range<usize>, table: &mut Table) {
+        table.prefetch_heads(buckets.clone(), self.marks()[0]);
+        self.score(&Visit { slot, buckets }, table, self.marks());
     }
 
     /// Chooses the fraction `part / whole` of a table's buckets, and prefetches them.
@@ -156,31 +181,47 @@ impl<'a> Draw<'a> {
         amount.saturating_mul(part).saturating_add(self.rng.below_usize(whole)) / whole.max(1)
     }
 
+    /// The marks of the records to read, and of those that count as kept without that. Only records with a deadline, or with
+    /// fields that have one, bear a mark of expiry.
+    fn marks(&self) -> [Marks; 2] {
+        let (first, last) = match self.choice.needs_deadline(self.db) {
+            true => (1, KEPT_FOREVER - 1),
+            false => (0, KEPT_FOREVER),
+        };
+        let last_read = if self.scrutiny == Scrutiny::Rules { last } else { FIRST_KEPT - 1 };
+        [Marks(first, last_read), Marks(FIRST_KEPT, last)]
+    }
+
     /// Prefetches the records of all visits, and then scores them.
     fn read(&mut self, visits: &[Visit]) {
-        let volatile_only = self.choice.needs_deadline(self.db);
+        let marks = self.marks();
         for visit in visits {
             if let Some(data) = self.try_lock(visit.slot) {
-                data.table.prefetch_heads(visit.buckets.clone(), volatile_only);
+                data.table.prefetch_heads(visit.buckets.clone(), marks[0]);
             }
         }
         for visit in visits {
-            if let Some(data) = self.try_lock(visit.slot) {
-                self.score(visit, &data.table);
+            if let Some(mut data) = self.try_lock(visit.slot) {
+                self.score(visit, &mut data.table, marks);
             }
         }
     }
 
-    fn score(&mut self, visit: &Visit, table: &Table) {
-        let Draw { choice, db, rng, found, samples, .. } = self;
+    fn score(&mut self, visit: &Visit, table: &mut Table, marks: [Marks; 2]) {
+        let Draw { choice, db, rng, found, samples, scrutiny, .. } = self;
         let moment = choice.keyspace.moment(choice.now);
-        let only_marked = choice.needs_deadline(*db);
-        // Only records with a deadline, or with fields that have one, bear a mark.
-        table.sample(visit.buckets.clone(), only_marked, |record, identity| {
-            if !choice.may_take(*db, record) {
-                let is_outside =
-                    !only_marked && !choice.eviction.covers(choice.settings, *db, record);
-                samples.sizes.kept += usize::from(is_outside || choice.settings.keeps(*db, record));
+        let mut kept = SmallVec::<[Place; 8]>::new();
+        let marked = table.sample(visit.buckets.clone(), marks, |record, place, identity| {
+            if !choice.eviction.covers(choice.settings, *db, record) {
+                samples.sizes.kept += usize::from(marks[0].0 == 0);
+                return;
+            }
+            if *scrutiny != Scrutiny::Marks && choice.is_exempt(*db, record) {
+                samples.sizes.kept += 1;
+                kept.extend(choice.excess_of.is_none().then_some(place));
+                return;
+            }
+            if choice.spares.is_some_and(|spares| spares(record)) {
                 return;
             }
             let bits = record.eviction_bits();
@@ -196,6 +237,8 @@ impl<'a> Draw<'a> {
             };
             found.push(Candidate { score, db: *db, slot: visit.slot, record: identity, bits });
         });
+        samples.sizes.kept += marked;
+        kept.into_iter().for_each(|place| mark_keeping(table, place, true));
     }
 
     /// Looks through the slots in order until one has candidates, for when chance has found none.
@@ -214,7 +257,8 @@ impl<'a> Draw<'a> {
                 let step = left.min(BUCKETS_MAX);
                 let Some(rest) = allowed.checked_sub(step) else { return };
                 allowed = rest;
-                self.score(&Visit { slot, buckets: from..from + step }, &data.table);
+                let visit = Visit { slot, buckets: from..from + step };
+                self.score(&visit, &mut data.table, self.marks());
                 (from, left) = (from + step, left - step);
                 // The thread that gets its turn here may keep the slot.
                 SlotGuard::unlock_fair(data);

@@ -15,6 +15,7 @@ mod patience;
 pub mod reads;
 pub mod recent;
 pub mod sampling;
+pub mod shares;
 mod sifting;
 mod walk;
 
@@ -22,9 +23,9 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use smallvec::SmallVec;
 
-use self::adaptive::{REDRAWS_MAX, Samples};
+use self::adaptive::{REDRAWS_MAX, Samples, Sizes};
 use self::bits::Moment;
-use self::draw::{Candidate, Draw};
+use self::draw::{Candidate, Draw, Scrutiny};
 use self::patience::Patience;
 pub use self::patience::SLOT_WAIT;
 use self::sifting::Sifting;
@@ -87,13 +88,21 @@ impl Eviction {
         keyspace: &Keyspace,
         settings: &Settings,
     ) -> impl Iterator<Item = (DbIndex, usize)> {
+        self.sizes(keyspace, settings).filter(move |(db, _)| !settings.keeps_all_of(*db))
+    }
+
+    /// The same with the kept databases.
+    fn sizes(
+        self,
+        keyspace: &Keyspace,
+        settings: &Settings,
+    ) -> impl Iterator<Item = (DbIndex, usize)> {
         let len = move |db| match self.needs_deadline(settings, db) {
             true => keyspace.volatile_len(db),
             false => keyspace.len(db),
         };
         let all = (0..=u8::MAX).take(keyspace.databases()).map(DbIndex);
-        all.map(move |db| (db, len(db)))
-            .filter(move |(db, keys)| *keys > 0 && !settings.keeps_all_of(*db))
+        all.map(move |db| (db, len(db))).filter(|(_, keys)| *keys > 0)
     }
 }
 
@@ -134,6 +143,10 @@ pub struct Pool {
     scored_by: Option<Eviction>,
     sifting: Sifting,
     patience: Patience,
+    /// The recent samples, and the kept keys that were drawn with them.
+    drawn: Sizes,
+    /// The rounds since one met a kept key, or had a victim that it could not take.
+    clear_rounds: u8,
 }
 
 /// Candidates that are kept from one round to the next.
@@ -144,6 +157,11 @@ const ROUND_SAMPLES_MAX: usize = 512;
 /// A round repeats its draw while it has too few candidates, within these bounds.
 const ROUND_DRAWS_MAX: usize = 32;
 const ROUND_RECORDS_MAX: usize = 2048;
+/// Bounds [`Draw::stretch`], which follows so many samples.
+const STRETCH_MAX: usize = 16;
+const STRETCH_WINDOW: usize = 512;
+/// After so many rounds without a kept key, samples are no longer compared with the rules.
+const CLEAR_ROUNDS: u8 = 8;
 
 /// Everything that a choice depends on.
 #[derive(Clone, Copy)]
@@ -161,6 +179,8 @@ pub struct Choice<'a> {
     pub spares: Option<&'a dyn Fn(RecordRef<'_>) -> bool>,
     /// Takes victims from other slots instead of reporting [`NoVictim::Held`].
     pub is_urgent: bool,
+    /// Takes only the keys that count towards the share of this group, instead of none that is kept.
+    pub excess_of: Option<usize>,
 }
 
 impl Pool {
@@ -196,6 +216,7 @@ impl Pool {
                 {
                     return Ok(victim);
                 }
+                self.clear_rounds = 0;
             }
             // What was kept is likely to be as stale.
             self.candidates.clear();
@@ -247,7 +268,7 @@ impl Pool {
         wanted: usize,
         rng: &mut Rng,
     ) -> Result<(), NoVictim> {
-        let Pool { candidates: found, sifting, patience, .. } = self;
+        let Pool { candidates: found, sifting, patience, drawn, clear_rounds, .. } = self;
         let per_victim = match choice.eviction.policy {
             Policy::Random => 1,
             _ => choice.eviction.samples.max(1),
@@ -259,11 +280,26 @@ impl Pool {
             Policy::Adaptive => choice.keyspace.adaptive().begin_round(samples),
             _ => Samples::default(),
         };
-        let mut draw = Draw { choice, db: DbIndex(0), patience, samples: counts, rng, found };
+        let stretch = ((drawn.keys + drawn.kept) / drawn.keys.max(1)).clamp(1, STRETCH_MAX);
+        let scrutiny = match choice.excess_of {
+            Some(_) => Scrutiny::Rules,
+            None if *clear_rounds < CLEAR_ROUNDS => Scrutiny::MarksAndRules,
+            None => Scrutiny::Marks,
+        };
+        let db = DbIndex(0);
+        let mut draw =
+            Draw { choice, db, patience, samples: counts, rng, found, stretch, scrutiny };
         if let Err(held) = sample_databases(&mut draw, &databases, samples) {
             draw.found.truncate(before);
             return Err(held);
         }
+        let kept = draw.samples.sizes.kept;
+        drawn.blend(
+            Sizes { keys: draw.found.len() - before, bytes: 0, kept },
+            STRETCH_WINDOW / stretch,
+        );
+        *clear_rounds = if kept > 0 { 0 } else { clear_rounds.saturating_add(1) };
+        draw.scrutiny = Scrutiny::Rules;
         if sifts && draw.found.len() < before + per_victim {
             sifting.step(&mut draw, before + per_victim);
         }
@@ -311,7 +347,7 @@ fn sample_databases(
     for _ in 0..ROUND_DRAWS_MAX {
         let before = draw.drawn();
         for (db, keys) in databases.iter().copied() {
-            let share = (wanted * keys + draw.rng.below_usize(all)) / all;
+            let share = (wanted * draw.stretch * keys + draw.rng.below_usize(all)) / all;
             if share == 0 {
                 continue;
             }
@@ -325,7 +361,8 @@ fn sample_databases(
                 return Err(NoVictim::Held(db, slot));
             }
         }
-        let is_futile = draw.drawn() == before || draw.drawn() > ROUND_RECORDS_MAX;
+        let is_futile =
+            draw.drawn() == before || draw.drawn() > ROUND_RECORDS_MAX * draw.stretch.min(4);
         if draw.found.len() >= goal || is_futile || draw.choice.spares.is_some() {
             break;
         }
@@ -336,7 +373,25 @@ fn sample_databases(
 impl Choice<'_> {
     /// The databases that have keys which the policy may take, and how many.
     fn databases(&self) -> impl Iterator<Item = (DbIndex, usize)> {
-        self.eviction.databases(self.keyspace, self.settings)
+        self.eviction
+            .sizes(self.keyspace, self.settings)
+            .filter(|(db, _)| self.may_have_victims(*db))
+    }
+
+    fn may_have_victims(&self, db: DbIndex) -> bool {
+        match self.excess_of {
+            Some(_) => self.settings.kept.as_ref().is_some_and(|it| it.has_some_of(db.0)),
+            None => !self.settings.keeps_all_of(db),
+        }
+    }
+
+    /// Whether the key groups put a record out of reach.
+    #[inline]
+    fn is_exempt(&self, db: DbIndex, record: RecordRef<'_>) -> bool {
+        match self.excess_of {
+            Some(group) => self.settings.share_of(db, record) != Some(group),
+            None => self.settings.keeps(db, record),
+        }
     }
 
     #[inline]
@@ -353,7 +408,7 @@ impl Choice<'_> {
     #[inline]
     fn may_take(&self, db: DbIndex, record: RecordRef<'_>) -> bool {
         self.eviction.covers(self.settings, db, record)
-            && !self.settings.keeps(db, record)
+            && !self.is_exempt(db, record)
             && self.spares.is_none_or(|spares| !spares(record))
     }
 
@@ -361,6 +416,10 @@ impl Choice<'_> {
     #[inline]
     fn score(&self, record: RecordRef<'_>, moment: Moment<'_>) -> Option<u64> {
         let (policy, bits) = (self.eviction.policy, record.eviction_bits());
+        if self.excess_of.is_some() && self.settings.eviction_bits == EvictionBits::Usage {
+            // A session that was used again outlasts those of a crawler.
+            return Some(score(Policy::Adaptive, bits, None, moment, self.settings));
+        }
         let deadline = if policy == Policy::NextToExpire { record.deadline() } else { None };
         (policy != Policy::Random).then(|| score(policy, bits, deadline, moment, self.settings))
     }

@@ -57,7 +57,7 @@ impl Sifting {
     /// Continues the walk until the draw has `goal` candidates, or for one step.
     pub fn step(&mut self, draw: &mut Draw<'_>, goal: usize) {
         let (choice, mut read) = (draw.choice, 0);
-        let is_wanted = |db| !choice.settings.keeps_all_of(db);
+        let is_wanted = |db| choice.may_have_victims(db);
         while read < STEP_BUCKETS && draw.found.len() < goal {
             let Some((db, slot)) = self.walk.slot(choice.keyspace, is_wanted) else {
                 self.ends = self.ends.saturating_add(1);
@@ -66,10 +66,10 @@ impl Sifting {
             draw.db = db;
             read += 1;
             match draw.lock(slot).filter(|data| data.in_scope(choice.needs_deadline(db)) > 0) {
-                Some(data) => {
+                Some(mut data) => {
                     let buckets = self.walk.buckets(&data.table);
                     read += buckets.len();
-                    draw.read_locked(slot, buckets, &data.table);
+                    draw.read_locked(slot, buckets, &mut data.table);
                 }
                 None => self.walk.skip_slot(),
             }

@@ -8,6 +8,7 @@ use crate::expendable::Expendable;
 use crate::kept::Kept;
 use crate::value::Hash;
 use crate::view::Deadline;
+use larder_base::key_rule::{Effect, KeyRule};
 
 pub(super) struct Cache {
     pub keyspace: Keyspace,
@@ -51,22 +52,32 @@ impl Cache {
     }
 
     fn keep(&mut self, rules: &[(&str, Option<u8>, bool)]) {
-        let rules = rules.iter().map(|(prefix, db, keeps)| (prefix.as_bytes(), *db, *keeps));
-        self.settings.kept = Kept::new(rules.collect()).map(Into::into);
+        let rules = rules.iter().map(|(prefix, db, keeps)| {
+            KeyRule::new(prefix.as_bytes(), *db, if *keeps { Effect::Keep } else { Effect::None })
+        });
+        self.settings.kept = Kept::new(&rules.collect::<Vec<_>>(), false).map(Into::into);
     }
 
     /// Evicts one key and says which.
     pub fn evict(&mut self) -> Option<String> {
         let eviction = self.settings.eviction.expect("a policy");
         let (keyspace, settings, now) = (&self.keyspace, &self.settings, self.now);
-        let choice = Choice { keyspace, settings, eviction, now, spares: None, is_urgent: false };
+        let choice = Choice {
+            keyspace,
+            settings,
+            eviction,
+            now,
+            spares: None,
+            is_urgent: false,
+            excess_of: None,
+        };
         for _ in 0..1000 {
             let victim = match self.pool.victim(&choice, self.batch, &mut self.rng) {
                 Err(NoVictim::Unfinished) => continue,
                 other => other.ok()?,
             };
             let mut view = keyspace.view_slots(settings, victim.db, &[victim.at.slot], now);
-            if view.evict(&victim.key).is_some() {
+            if view.evict(&victim.key, None).is_some() {
                 return Some(String::from_utf8_lossy(&victim.key).into_owned());
             }
         }
@@ -341,8 +352,15 @@ fn a_locked_slot_is_passed_over_and_reported() {
         (0..100).for_each(|number| cache.set(&format!("{{held}}{number}"), None));
         let Cache { keyspace, settings, pool, rng, now, .. } = &mut cache;
         let eviction = settings.eviction.expect("a policy");
-        let choice =
-            Choice { keyspace, settings, eviction, now: *now, spares: None, is_urgent: false };
+        let choice = Choice {
+            keyspace,
+            settings,
+            eviction,
+            now: *now,
+            spares: None,
+            is_urgent: false,
+            excess_of: None,
+        };
         let _held = keyspace.view_slots(settings, DbIndex(0), &[Slot::of_key(b"held").get()], *now);
         assert!(matches!(pool.victim(&choice, 8, rng), Err(NoVictim::Held(..))));
         let choice = Choice { is_urgent: true, ..choice };
@@ -409,7 +427,7 @@ fn a_new_rule_saves_the_victims_that_were_chosen_before() {
     cache.evict().expect("a victim");
     cache.keep(&[("", Some(0), true)]);
     assert_eq!(cache.evict(), None);
-    assert!((0..200).all(|key| cache.view().evict(key.to_string().as_bytes()).is_none()));
+    assert!((0..200).all(|key| cache.view().evict(key.to_string().as_bytes(), None).is_none()));
 }
 
 #[test]
@@ -428,8 +446,11 @@ fn volatile_policies_take_the_expendable_strings_and_no_other_key_without_a_dead
         drop(view);
         assert_eq!(cache.evict(), None, "{policy:?}");
 
-        let rules = vec![(&b"page:"[..], Some(0), true), (b"page:own:", None, false)];
-        cache.settings.expendable = Expendable::new(rules).map(Into::into);
+        let rules = [
+            KeyRule::new(b"page:", Some(0), Effect::Evict),
+            KeyRule::new(b"page:own:", None, Effect::None),
+        ];
+        cache.settings.expendable = Expendable::new(&rules, false).map(Into::into);
         cache.set("other", Some(9000));
         let mut evicted: Vec<String> = std::iter::from_fn(|| cache.evict()).collect();
         evicted.sort_unstable();

@@ -12,6 +12,19 @@ pub(crate) struct Identity {
     word: u64,
 }
 
+/// The marks from one to another, inclusive.
+#[derive(Clone, Copy)]
+pub(crate) struct Marks(pub u8, pub u8);
+
+impl Marks {
+    pub const ALL: Marks = Marks(0, u8::MAX);
+
+    #[inline]
+    fn has(self, mark: u8) -> bool {
+        mark.wrapping_sub(self.0) <= self.1 - self.0
+    }
+}
+
 impl Table {
     fn run(&self, buckets: Range<usize>) -> impl Iterator<Item = usize> + use<> {
         let all = self.buckets();
@@ -26,12 +39,12 @@ impl Table {
         }
     }
 
-    /// Asks the processor to fetch the heads of the records in a run, or only of those with a mark.
+    /// Asks the processor to fetch the heads of the records in a run that have one of these marks.
     #[inline]
-    pub(crate) fn prefetch_heads(&self, buckets: Range<usize>, marked_only: bool) {
+    pub(crate) fn prefetch_heads(&self, buckets: Range<usize>, marks: Marks) {
         for index in self.run(buckets) {
             self.bucket(index).iter().for_each(|word| {
-                if !marked_only || mark_of(word) != 0 {
+                if marks.has(mark_of(word)) {
                     let at = std::ptr::with_exposed_provenance::<u8>((word & ADDRESS) as usize);
                     prefetch(at);
                     // The deadline may lie in the next cache line.
@@ -41,21 +54,26 @@ impl Table {
         }
     }
 
-    /// Visits the records in a run, or only those with a mark.
+    /// Visits the records in a run that have one of these marks. Returns how many others have one of the `counted` marks.
     #[inline]
     pub(crate) fn sample(
         &self,
         buckets: Range<usize>,
-        marked_only: bool,
-        mut visit: impl FnMut(RecordRef<'_>, Identity),
-    ) {
+        [marks, counted]: [Marks; 2],
+        mut visit: impl FnMut(RecordRef<'_>, Place, Identity),
+    ) -> usize {
+        let mut others = 0;
         for bucket in self.run(buckets) {
             self.bucket(bucket).iter().enumerate().for_each(|(at, word)| {
-                if !marked_only || mark_of(word) != 0 {
-                    visit(self.at(Place { bucket, word: at }), Identity { bucket, word });
+                if marks.has(mark_of(word)) {
+                    let place = Place { bucket, word: at };
+                    visit(self.at(place), place, Identity { bucket, word });
+                } else {
+                    others += usize::from(counted.has(mark_of(word)));
                 }
             });
         }
+        others
     }
 
     /// The record at a place, and the means to find it again.

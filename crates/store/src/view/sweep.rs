@@ -137,7 +137,9 @@ impl View<'_> {
         let record = data.table.at(place);
         match wake(record) {
             Some(when) if when > now => {
-                data.table.set_mark(place, expiry::mark(Some(when), now));
+                let is_kept = data.table.mark(place) >= expiry::FIRST_KEPT;
+                let mark = expiry::with_keeping(expiry::mark(Some(when), now), Some(when), is_kept);
+                data.table.set_mark(place, mark);
                 note(data, place, Tick::after(when), cut);
                 false
             }

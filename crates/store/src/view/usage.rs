@@ -54,7 +54,9 @@ impl View<'_> {
 
     #[inline]
     pub(super) fn note_departure(&self, spot: Spot, record: RecordRef<'_>, is_evicted: bool) {
-        if self.settings.eviction_bits == EvictionBits::Usage && self.policy_for(record).is_some() {
+        if self.settings.eviction_bits == EvictionBits::Usage
+            && (is_evicted || self.policy_for(record).is_some())
+        {
             self.keyspace.adaptive().departed(spot.hash, record.eviction_bits(), is_evicted);
         }
     }

@@ -341,24 +341,30 @@ impl View<'_> {
 
     /// Deletes a key to make room, and reports it. How many bytes go with it, or will go; `None` if it is not there, or
     /// if the policy may not take it (any more).
-    pub fn evict(&mut self, key: &[u8]) -> Option<usize> {
+    ///
+    /// With `excess_of`, the key must instead count towards the share of that group.
+    pub fn evict(&mut self, key: &[u8], excess_of: Option<usize>) -> Option<usize> {
         let Some(spot) = self.live(key) else {
             self.expire_now(key);
             return None;
         };
         // It was chosen a while ago: its deadline or the groups may have changed since.
-        let chosen = self.at(spot)?;
-        if self
-            .settings
-            .eviction
-            .is_some_and(|eviction| !eviction.covers(self.settings, self.db, chosen))
-            || self.settings.keeps(self.db, chosen)
-        {
+        let (chosen, settings) = (self.at(spot)?, self.settings);
+        let may_go = match excess_of {
+            Some(group) => settings.share_of(self.db, chosen) == Some(group),
+            None => {
+                settings.eviction.is_none_or(|it| it.covers(settings, self.db, chosen))
+                    && !settings.keeps(self.db, chosen)
+            }
+        };
+        if !may_go {
             return None;
         }
         let record = self.take_at(spot);
         self.note_removal(spot.hash, key, Reason::Evicted);
-        self.note_departure(spot, record.as_ref(), true);
+        if excess_of.is_none() {
+            self.note_departure(spot, record.as_ref(), true);
+        }
         let bytes = record.as_ref().memory_usage();
         self.discard(record);
         self.tally.evicted += 1;

@@ -73,7 +73,7 @@ pub struct Sizes {
 impl Sizes {
     /// Adds others, and forgets so much of the past that about `window` keys count.
     pub fn blend(&mut self, others: Sizes, window: usize) {
-        while self.keys > window {
+        while self.keys > window || self.kept / 1024 > window {
             *self = Sizes { keys: self.keys / 2, bytes: self.bytes / 2, kept: self.kept / 2 };
         }
         self.keys += others.keys;
