@@ -43,7 +43,9 @@ x-node: &node
     - --key-groups
     - "jobs prefix=bull: keep"
     - --key-groups
-    - "sessions prefix=session: prefix=:1:django.contrib.sessions keep"
+    - "sessions prefix=session: prefix=:1:django.contrib.sessions keep=50%"
+    - --memcached-evict-items
+    - "yes"
     - --port
     - "7000"
     - --forward-port

@@ -58,6 +58,13 @@ pub struct State {
     /// The nodes write no data to their disks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_no_persistence: bool,
+    /// The number of changes of the machines or the shape since the profile was created, with a digest of the result. The cluster
+    /// records it, so that `apply` can refuse an older copy of the profile.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub revision: String,
+    /// It was created by 0.9 or later. The nodes of an earlier one go on keeping all their sessions and memcached items.
+    #[serde(default)]
+    pub has_shares: bool,
     /// The SHA-256 of each file as `init` last generated it. A file that differs was edited.
     pub generated: BTreeMap<String, String>,
 }

@@ -17,7 +17,7 @@ use larder_base::number;
 use larder_base::time::Millis;
 use larder_memcached::{Operation, Outcome as ItemOutcome, Status, Verb};
 use larder_protocol::reply::Reply;
-use larder_store::{EventClass, Note, Text};
+use larder_store::{EventClass, Impact, Note, Text};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
@@ -63,7 +63,7 @@ pub const COMMANDS: &[(Command, &str)] = &[
     (row!(GetAndTouch, 3, CHANGES, "RW access update", reading::get, Rules::ITEM), "getex"),
     (row!(GetOrCreate, 3, GROWS, "RW access update", reading::get, Rules::ITEM), "set"),
     (row!(Touch, 3, CHANGES, "RW update", reading::get, Rules::ITEM), "expire"),
-    (row!(Set, 4, GROWS, "OW update", writing::set, SET), "set"),
+    (row!(Set, 4, CHANGES, "OW update", writing::set, SET), "set"),
     (row!(Append, 4, GROWS, "RW insert", writing::append, Rules::ITEM), "append"),
     (row!(Delete, 3, CHANGES, "RM delete", writing::delete, DELETE), "del"),
     (row!(Increment, 3, GROWS, "RW access update", writing::count, Rules::ITEM), "incrby"),
@@ -94,7 +94,9 @@ fn run(
     run: fn(&mut Context<'_>, &Call<'_>) -> Result<(), Status>,
 ) -> Result<Outcome, CommandError> {
     let operation = Operation::parse(verb, args.at(2)).ok_or(CommandError::SYNTAX)?;
-    if let Err(status) = run(ctx, &Call { operation, key: args.at(1), value: args.at(3) }) {
+    if verb == Verb::Set && ctx.lacks_memory {
+        writing::refuse(ctx, &operation, args.at(1));
+    } else if let Err(status) = run(ctx, &Call { operation, key: args.at(1), value: args.at(3) }) {
         answer(&mut ctx.reply, &ItemOutcome::of(status));
     }
     Ok(Outcome::Done)
@@ -158,9 +160,15 @@ fn store(
         remove(ctx, key);
         return;
     }
-    ctx.keys.set_item(key, value, note, when);
+    ctx.keys.set_item(key, value, if when.is_none() { lasting(ctx, note) } else { note }, when);
     ctx.keys.signal(key, EventClass::String, event);
     crate::dump::replicate_item(ctx, key);
+}
+
+/// The note of an item without an expiry.
+fn lasting(ctx: &Context<'_>, note: Note) -> Note {
+    let evictable = if ctx.settings.evicts_items() { Note::EVICTABLE } else { 0 };
+    Note { marks: note.marks | evictable, ..note }
 }
 
 /// Deletes a key of any type, exactly as DEL does.
@@ -190,6 +198,11 @@ fn redate(ctx: &mut Context<'_>, key: &[u8], old: Option<Millis>, new: Option<Mi
             ctx.keys.set_deadline(key, None);
             ctx.keys.signal(key, EventClass::Generic, "persist");
             ctx.effects.replicate_as(&[b"PERSIST", key]);
+            let note = ctx.keys.record(key).and_then(|record| record.note());
+            if let Some(note) = note.filter(|note| lasting(ctx, *note) != *note) {
+                ctx.keys.set_note_with_impact(key, lasting(ctx, note), Impact::Quiet);
+                crate::dump::replicate_item(ctx, key);
+            }
         }
     }
 }

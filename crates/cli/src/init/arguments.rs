@@ -88,6 +88,7 @@ impl Arguments {
             bind_own_address: self.bind_own_address,
             has_no_persistence: self.no_persistence,
             has_no_backups: self.no_persistence,
+            has_shares: true,
             issuing_ca: self.certificates.is_none().then_some(1),
             ..State::default()
         });
@@ -116,6 +117,13 @@ impl Arguments {
             state.unsharded_databases = Some(databases.iter().collect());
         }
         self.change_machines(&mut state)?;
+        let machines = |it: &State| serde_json::json!([it.machines, it.shards]).to_string();
+        if old.is_some_and(|old| machines(old) != machines(&state)) {
+            let count =
+                state.revision.split('-').next().and_then(|it| it.parse().ok()).unwrap_or(0_u64);
+            let digest = super::changes::sha256(machines(&state).as_bytes());
+            state.revision = format!("{}-{digest:.8}", count.saturating_add(1));
+        }
         self.rotate_ca.map_or(Ok(()), |step| step.take(&mut state))?;
         Ok(state)
     }

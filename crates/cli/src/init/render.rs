@@ -199,6 +199,8 @@ fn node_config(state: &State, Machine { host, zone, is_witness }: &Machine) -> S
                 format!("bind {host}\nbind-source-addr {host}")
             }
             ("appendonly", _) if state.has_no_persistence => "appendonly no".to_owned(),
+            ("key-groups", _) if !state.has_shares => line.replace("keep=50%", "keep"),
+            ("memcached-evict-items", _) if !state.has_shares => format!("# {line}"),
             ("port", port) => format!("port 0\ntls-port {port}"),
             ("forward-port" | "reader-port" | "sentinel-port", _) if !state.plain_clients => {
                 line.replace("-port", "-tls-port")

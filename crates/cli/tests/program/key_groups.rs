@@ -2,6 +2,7 @@
 
 use larder_testing::{Folder, Server, free_port, until};
 
+use crate::harness::memcached::Memcached;
 use crate::harness::web::get;
 use crate::harness::{PROGRAM, larder};
 
@@ -47,6 +48,72 @@ fn kept_keys_outlast_a_flood_and_then_fill_the_memory() {
 
     server.ask(["CONFIG", "SET", "key-groups", ""]);
     fill(&server, "page:", 500);
+}
+
+#[test]
+fn known_sessions_and_jobs_outlast_a_flood_unless_that_is_switched_off() {
+    const KNOWN: [&str; 4] =
+        ["sess:", "shop:1:django.contrib.sessions.cache", "spring:session:", "arq:job:"];
+    for policy in ["volatile-adaptive", "allkeys-lru"] {
+        let server = cache(policy).start();
+        let left = |prefix: &str| server.ask(format!("KEYS {prefix}*")).texts().len();
+        KNOWN.iter().for_each(|prefix| fill(&server, prefix, 100));
+        fill(&server, "page:", 5000);
+        assert_eq!(KNOWN.map(left), [100; 4], "{policy}");
+        server.ask("CONFIG SET keep-sessions-and-jobs no");
+        fill(&server, "other:", 8000);
+        assert!(KNOWN.map(left).iter().sum::<usize>() < 400, "{policy}");
+    }
+}
+
+#[test]
+fn a_group_above_its_share_loses_keys_and_is_reported() {
+    let groups = "carts prefix=cart: keep=20%";
+    for (prefix, name, share) in [("sess:", "sessions", 1200), ("cart:", "carts", 480)] {
+        let server = cache("volatile-adaptive").option("key-groups", groups).start();
+        let left = |prefix: &str| server.ask(format!("KEYS {prefix}*")).texts().len();
+        fill(&server, "arq:job:", 50);
+        fill(&server, prefix, 6000);
+        fill(&server, "page:", 6000);
+        assert_eq!(left("arq:job:"), 50);
+        assert!((share * 2 / 3..share * 5 / 4).contains(&left(prefix)), "{}", left(prefix));
+        let status = format!("cluster status {}", server.address());
+        until(
+            "status names the group",
+            || matches!(tool(&status), (false, text) if text.contains(name) && text.contains("share")),
+        );
+    }
+}
+
+#[test]
+fn memcached_items_without_an_expiry_are_evicted_where_that_is_allowed() {
+    let value = "x".repeat(10_000);
+    for (policy, allowed, evicts) in [
+        ("volatile-adaptive", "yes", true),
+        ("volatile-lru", "no", false),
+        ("noeviction", "yes", false),
+    ] {
+        let setup = cache(policy).option("memcached-evict-items", allowed);
+        let setup = setup.option("key-groups", "kept prefix=kept keep");
+        let mut server = setup.option("appendonly", "yes").start();
+        let mut client = Memcached::of(&server);
+        assert_eq!(server.ask("SET lasting 1"), "OK");
+        assert_eq!(client.ask("set kept 0 0 1|k|set old 0 0 1|o"), "STORED|STORED");
+        let mut set = |key: String| client.ask(format!("set {key} 0 0 10000|{value}"));
+        let refusal = (0..4000).map(|it| set(format!("item:{it}"))).find(|it| it != "STORED");
+        assert_eq!(refusal.is_none(), evicts, "{policy}: {refusal:?}");
+        if evicts {
+            // The items that a restart has loaded make room too.
+            server.restart().unwrap();
+            fill(&server, "page:", 1500);
+            assert!(server.ask("KEYS page:*").texts().len() > 100);
+        } else {
+            server.ask("CONFIG SET maxmemory 20mb");
+            assert!(set("old".to_owned()).starts_with("SERVER_ERROR out of memory"));
+            assert_eq!(client.ask("get old"), "END", "a refused set leaves no outdated value");
+        }
+        assert_eq!(server.ask("EXISTS lasting kept"), 2, "{policy}");
+    }
 }
 
 #[test]

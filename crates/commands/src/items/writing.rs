@@ -39,6 +39,16 @@ pub(super) fn set(ctx: &mut Context<'_>, call: &Call<'_>) -> Result<(), Status> 
     Ok(())
 }
 
+/// Answers a store for which there is no memory. Applications ignore a failed `set`, so it deletes the value that it was to replace.
+#[cold]
+pub(super) fn refuse(ctx: &mut Context<'_>, operation: &Operation, key: &[u8]) {
+    if !has_condition(operation) && !operation.options.has(Options::ADD) {
+        remove(ctx, key);
+    }
+    // A handler that has changed a key cannot return an error.
+    ctx.reply.raw(b"-OOM command not allowed when used memory > 'maxmemory'.\r\n");
+}
+
 pub(super) fn has_condition(operation: &Operation) -> bool {
     operation.compare.is_some() || operation.options.has(Options::REPLACE)
 }
@@ -66,7 +76,7 @@ pub(super) fn append(ctx: &mut Context<'_>, call: &Call<'_>) -> Result<(), Statu
         }
     };
     ctx.keys.edit_string(key, edit).map_err(|_| Status::NotStored)?;
-    let note = new_note(ctx, operation, found.note.flags, 0);
+    let note = new_note(ctx, operation, found.note.flags, found.note.marks & Note::EVICTABLE);
     ctx.keys.set_note(key, note);
     ctx.keys.signal(key, EventClass::String, "append");
     if prepends || note.has(Note::DICTATED) {
@@ -104,7 +114,7 @@ pub(super) fn delete(ctx: &mut Context<'_>, call: &Call<'_>) -> Result<(), Statu
                 ctx,
                 operation,
                 found.note.flags,
-                stale | found.note.marks & Note::FETCHED,
+                stale | found.note.marks & (Note::FETCHED | Note::EVICTABLE),
             );
             ctx.keys.set_note(key, note);
             ctx.keys.signal(key, EventClass::String, "set");
