@@ -40,6 +40,9 @@ pub struct Arguments {
     /// Give an append-only file that you have edited by hand new checksums. That would also hide real damage
     #[arg(long, conflicts_with = "fix")]
     fix_checksums: bool,
+    /// Let a server start from an append-only file that lacks its manifest or its end, with the writes that are left
+    #[arg(long, conflicts_with_all = ["fix", "fix_checksums", "copy"])]
+    accept_loss: bool,
     /// Copy an append-only file without the flush or mass deletion that the check lists at this offset; may be repeated
     #[arg(long, value_name = "OFFSET", group = "copy")]
     without: Vec<String>,
@@ -60,7 +63,7 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> ExitCode {
     let path = &arguments.file;
     let is_other = backup_folder(path).is_some() || is_configuration(path);
-    if is_other && (arguments.fix_checksums || arguments.to.is_some()) {
+    if is_other && (arguments.fix_checksums || arguments.accept_loss || arguments.to.is_some()) {
         return crate::finish(Err(format!(
             "{} is no append-only file. Name its manifest, such as appendonlydir/appendonly.aof.manifest.",
             path.display()
@@ -76,10 +79,16 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     if arguments.fix_checksums {
         return crate::finish(editing::fix_checksums(path).map(say));
     }
+    if arguments.accept_loss {
+        return crate::finish(editing::accept_loss(path).map(say));
+    }
     let mut finder = Finder::default();
     let (verified, deletions) = (verify(path, &mut finder), finder.found());
     // The copy of a running server's AOF may end in the middle of a command.
-    let is_usable = verified.as_ref().err().is_none_or(|error| error.cut().is_some());
+    let is_usable = verified
+        .as_ref()
+        .err()
+        .is_none_or(|error| error.cut().is_some() || matches!(error, CheckError::Shortened(_)));
     let is_damaged = verified.as_ref().is_err_and(CheckError::is_damaged_log);
     match &arguments.to {
         Some(to) if arguments.until_damage && (is_usable || is_damaged) => {
@@ -247,6 +256,13 @@ fn refused(path: &Path, error: &CheckError, fix: bool) -> ExitCode {
         if fix {
             eprintln!("{NOT_FIXED}");
         }
+        let has_no_manifest = !path.exists() && editing::manifest_of_parts(path).is_some();
+        if has_no_manifest || matches!(error, CheckError::Shortened(_)) {
+            eprintln!(
+                "Copy the whole folder again, or restore a backup. To go on with what is there: `larder check {} --accept-loss`",
+                path.display()
+            );
+        }
         if error.is_damaged_log() {
             eprintln!(
                 "Restore a backup, or keep only the writes before the damage: `larder check {} --until-damage --to NEW_FOLDER`",
@@ -266,7 +282,8 @@ fn refused(path: &Path, error: &CheckError, fix: bool) -> ExitCode {
     match cut(&torn, len) {
         Ok(lost) => {
             println!("{}: cut to {len} bytes, {lost} bytes less", torn.display());
-            ExitCode::SUCCESS
+            // The manifest may record the length that the file had.
+            crate::finish(name.map_or(Ok(()), |_| editing::accept_loss(path).map(drop)))
         }
         Err(error) => {
             eprintln!("{}: {error}", torn.display());

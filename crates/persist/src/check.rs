@@ -5,7 +5,7 @@ use std::io::{self, BufRead, Read, Seek, SeekFrom};
 
 use larder_store::Thresholds;
 
-use crate::aof::{Item, LogError, LogReader, LogReason, Manifest, ManifestError, scan};
+use crate::aof::{Item, LogError, LogReader, LogReason, Manifest, ManifestError, Shortened, scan};
 use crate::limits::MANIFEST_BYTES_MAX;
 use crate::rdb::{self, Version};
 
@@ -102,6 +102,9 @@ pub enum CheckError {
     /// A log other than the last one of a manifest has a torn tail: cutting it would lose what follows.
     #[error("{0}, but it is not the last file of the log")]
     TornInside(LogError),
+    /// A file that the manifest names has lost its end.
+    #[error("{0}")]
+    Shortened(Shortened),
     /// It cannot be read.
     #[error("{0}")]
     Io(#[from] io::Error),
@@ -121,6 +124,7 @@ impl CheckError {
             | CheckError::Trailing(..)
             | CheckError::Command(..)
             | CheckError::Manifest(_)
+            | CheckError::Shortened(_)
             | CheckError::Io(_)
             | CheckError::Unknown => false,
         }
@@ -139,6 +143,7 @@ impl CheckError {
             | CheckError::Trailing(..)
             | CheckError::Command(..)
             | CheckError::Manifest(_)
+            | CheckError::Shortened(_)
             | CheckError::TornInside(_)
             | CheckError::Io(_)
             | CheckError::Unknown => None,
@@ -267,7 +272,8 @@ fn check_manifest<R: BufRead + Seek>(
             }
         }
     }
-    Ok(summary)
+    let shortened = manifest.shortened(|name| open(name).ok()?.seek(SeekFrom::End(0)).ok());
+    shortened.map_or(Ok(summary), |file| Err(CheckError::Shortened(file)))
 }
 
 fn first_byte(source: &mut impl BufRead) -> io::Result<Option<u8>> {

@@ -298,7 +298,9 @@ impl Scene {
             Cause::Replay => self.replay(key, &["DEL K", "RPUSH K 0 1 2"]),
             Cause::ExpiryOnAccess => self.run(&format!("TYPE {key}")),
             Cause::KeySweep | Cause::FieldSweep => self.sweep(key),
-            Cause::Eviction => self.with_view(key, now(), |view| _ = view.evict(key.as_bytes())),
+            Cause::Eviction => {
+                self.with_view(key, now(), |view| _ = view.evict(key.as_bytes(), None))
+            }
             Cause::Flush => self.run("FLUSHDB"),
             Cause::Swap => self.run("SWAPDB 0 1"),
             Cause::Load => {

@@ -131,6 +131,7 @@ fn run(
         leftovers::remove(Path::new("."), &server.node.config().dbfilename);
         warn_unless_writable(&server.node.config().dir);
         server.durability.last_backup.load(&server.node.config().dbfilename);
+        server.durability.incomplete.load(&server.node.config().dbfilename);
     }
     let snapshot_limit = server.node.budget.limit.load(Ordering::Relaxed) as u64;
     if let Some(advice) = memory_limit::advice(server.node.config().maxmemory, snapshot_limit) {

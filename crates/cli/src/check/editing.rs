@@ -1,5 +1,6 @@
 //! The parts of `larder check` that take a mistake out of an AOF: the list of its deletions, a copy without some of them, a copy
-//! up to its damage, and new checksums for an AOF that was edited by hand. It must never change a command in the original files.
+//! up to its damage, new checksums for an AOF that was edited by hand, and a manifest for one that is incomplete.
+//! It must never change a command in the original files.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -226,6 +227,46 @@ pub fn fix_checksums(path: &Path) -> Result<String, String> {
     Ok(format!(
         "{}: the checksums fit its commands now. A server that loads it begins a new replication history.",
         path.display()
+    ))
+}
+
+/// The manifest that the files beside a missing one must have had.
+pub fn manifest_of_parts(path: &Path) -> Option<Result<Manifest, &'static str>> {
+    let prefix = name_of(path).to_str()?.strip_suffix(".manifest")?;
+    let entries = fs::read_dir(std::path::absolute(path).ok()?.parent()?).ok()?.flatten();
+    let names: Vec<String> =
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    Manifest::of_parts(prefix, &names)
+}
+
+/// Writes a manifest that accepts the AOF's files as they are.
+pub fn accept_loss(path: &Path) -> Result<String, String> {
+    let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
+    let mut manifest = match (fs::read(path), manifest_of_parts(path)) {
+        (Ok(text), _) => Manifest::parse(&text).map_err(|error| failed(&error))?,
+        (Err(error), Some(found)) if error.kind() == io::ErrorKind::NotFound => {
+            found.map_err(|it| failed(&it))?
+        }
+        (Err(error), _) => return Err(failed(&error)),
+    };
+    let listed = manifest.base.iter().chain(&manifest.increments);
+    let files: Vec<PathBuf> = listed.map(|file| beside(path, &file.name)).collect();
+    if path.exists() && manifest.sizes.is_empty() {
+        return Ok(format!("{}: it records no sizes, so nothing was changed.", path.display()));
+    }
+    let folder = std::path::absolute(path).map_err(|error| failed(&error))?;
+    crate::discard_aof::refuse_in_use(folder.parent().unwrap_or(path), &files)?;
+    manifest.sizes.clear();
+    let (draft_name, owned) =
+        (path.with_added_extension("new"), files.first().map_or(path, PathBuf::as_path));
+    Draft::write(&draft_name, SHARED, &manifest.render(true))
+        .and_then(|draft| keep_owner(draft.file(), owned).and_then(|()| draft.commit(path)))
+        .map_err(|error| failed(&error))?;
+    let names: Vec<_> = files.iter().map(|file| name_of(file).to_string_lossy()).collect();
+    Ok(format!(
+        "{}: a server now loads {} as they are. Writes that they lack are lost.",
+        path.display(),
+        names.join(", ")
     ))
 }
 

@@ -71,6 +71,18 @@ pub enum LoadError {
     Command(String, u64, String),
 }
 
+impl LoadError {
+    /// Whether the files are at fault, and not the disk, the options or the commands that this server knows.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            LoadError::Io(_, error) => error.kind() == io::ErrorKind::NotFound,
+            LoadError::Log(_, error) => !matches!(error.reason, LogReason::Io(_)),
+            LoadError::TornInside(..) | LoadError::Snapshot(..) => true,
+            LoadError::Torn(..) | LoadError::Command(..) => false,
+        }
+    }
+}
+
 /// What was loaded.
 #[derive(Debug, Default)]
 pub struct Loaded {

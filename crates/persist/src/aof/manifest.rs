@@ -3,6 +3,10 @@
 //!
 //! Each of our lines (unless `aof-checksum-enabled` is off) ends with `crc SUM`, the sum of what stands before it: by one bit an increment would be history, which
 //! is not read but deleted. Redis skips keys that it does not know, and lines without a sum are as good as its.
+//!
+//! After an orderly stop, a line also has `size BYTES`. The file only grows from then on, so a shorter one is an incomplete copy.
+
+use std::collections::BTreeMap;
 
 use larder_base::bytes::Exactly;
 use larder_base::number;
@@ -64,6 +68,17 @@ pub struct Manifest {
     pub increments: Vec<LogFile>,
     /// To be deleted.
     pub history: Vec<LogFile>,
+    /// The bytes that an orderly stop has left in the files with these names.
+    pub sizes: BTreeMap<Vec<u8>, u64>,
+}
+
+/// A file that has lost its end since an orderly stop. No crash explains that.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{name} has {bytes} bytes, but the server left it with {expected} when it stopped")]
+pub struct Shortened {
+    name: String,
+    bytes: u64,
+    expected: u64,
 }
 
 /// Why a manifest is refused.
@@ -116,7 +131,48 @@ impl Manifest {
             .filter(|line| !line.is_empty());
         let bare =
             |line| [memchr::memmem::rfind(line, SUM).map_or(line, |at| line.split_at(at).0), b"\n"];
-        Manifest::parse(&lines.flat_map(bare).collect::<Vec<&[u8]>>().concat())
+        let manifest = Manifest::parse(&lines.flat_map(bare).collect::<Vec<&[u8]>>().concat())?;
+        Ok(Manifest { sizes: BTreeMap::new(), ..manifest })
+    }
+
+    /// The manifest that files of these names must have had. `prefix` is `appendfilename`. `None` if they include no part of an AOF.
+    ///
+    /// # Errors
+    /// They include several bases, so nothing tells which increments follow which.
+    pub fn of_parts(prefix: &str, names: &[String]) -> Option<Result<Manifest, &'static str>> {
+        let (mut bases, mut increments) = (Vec::new(), Vec::new());
+        for name in names {
+            let part =
+                name.strip_prefix(prefix).and_then(|it| it.strip_prefix('.')?.split_once('.'));
+            let Some((seq, ending)) = part else { continue };
+            let file = seq.parse().ok().map(|seq| LogFile { name: name.clone().into(), seq });
+            match ending {
+                "base.rdb" | "base.aof" => bases.extend(file),
+                "incr.aof" => increments.extend(file),
+                _ => {}
+            }
+        }
+        increments.sort_unstable_by_key(|file| file.seq);
+        match bases.len() {
+            0 if increments.is_empty() => None,
+            0 | 1 => Some(Ok(Manifest { base: bases.pop(), increments, ..Manifest::default() })),
+            _ => Some(Err(
+                "there are several base files. Move the older ones away, with the increments that were written before the newest",
+            )),
+        }
+    }
+
+    /// The first file that is shorter than an orderly stop has left it. `len` tells the size of a file, if it can be read.
+    pub fn shortened(&self, mut len: impl FnMut(&[u8]) -> Option<u64>) -> Option<Shortened> {
+        self.base.iter().chain(&self.increments).find_map(|file| {
+            let expected = *self.sizes.get(&file.name)?;
+            let bytes = len(&file.name).filter(|bytes| *bytes < expected)?;
+            Some(Shortened {
+                name: String::from_utf8_lossy(&file.name).into_owned(),
+                bytes,
+                expected,
+            })
+        })
     }
 
     fn add_line(&mut self, line: &[u8]) -> Result<(), &'static str> {
@@ -131,6 +187,7 @@ impl Manifest {
             return Err("Invalid AOF manifest file format (a key without a value)");
         };
         let (mut name, mut seq, mut kind) = (None, None, None);
+        let mut size = None;
         for [key, value] in pairs {
             if key == b"crc" && !is_sum(line, value) {
                 return Err("a wrong checksum");
@@ -139,6 +196,7 @@ impl Manifest {
             match key.to_ascii_lowercase().as_slice() {
                 b"file" => name = Some(value.clone()),
                 b"seq" => seq = number::parse_u64(value),
+                b"size" => size = number::parse_u64(value),
                 b"type" => {
                     kind = match value.as_slice() {
                         b"b" => Some(FileKind::Base),
@@ -159,6 +217,7 @@ impl Manifest {
         if written.len() > NAME_BYTES_MAX {
             return Err("too long a name");
         }
+        self.sizes.extend(size.map(|size| (name.clone(), size)));
         let file = LogFile {
             name,
             seq: seq
@@ -195,6 +254,10 @@ impl Manifest {
             number::write_u64(&mut text, file.seq);
             text.extend_from_slice(b" type ");
             text.extend_from_slice(kind.letter().as_bytes());
+            if let Some(size) = self.sizes.get(&file.name) {
+                text.extend_from_slice(b" size ");
+                number::write_u64(&mut text, *size);
+            }
             if sums {
                 let sum = sum(text.exactly(begin..));
                 text.extend_from_slice(&[SUM, sum.as_slice()].concat());

@@ -18,5 +18,5 @@ pub use commands::Commands;
 pub use log::{
     Item, LogError, LogReader, LogReason, Place, checksum_line, place_line, timestamp_line,
 };
-pub use manifest::{FileKind, LogFile, Manifest, ManifestError};
+pub use manifest::{FileKind, LogFile, Manifest, ManifestError, Shortened};
 pub use scan::{Scan, scan};

@@ -9,7 +9,8 @@
 //!
 //! Each file is completely on disk before the manifest names the next one. `trial` tests this.
 
-use std::io::{self, Read, Write};
+use std::collections::BTreeMap;
+use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use super::log::{ANCESTRY, checksum_line, place_line};
 use super::manifest::{LogFile, Manifest, ManifestError, SEQ_MAX};
@@ -97,6 +98,19 @@ fn manifest_name(prefix: &str) -> String {
     format!("{prefix}.manifest")
 }
 
+/// An empty file that exists while the first AOF of a folder has files but no manifest yet. Without it, such files have lost theirs.
+pub fn unfinished_name(prefix: &str) -> String {
+    format!("temp-{prefix}.unfinished")
+}
+
+/// The size of a file.
+///
+/// # Errors
+/// Those of the disk.
+pub fn size_of_file<D: Disk>(disk: &D, name: &[u8]) -> io::Result<u64> {
+    disk.read(str::from_utf8(name).map_err(io::Error::other)?)?.seek(SeekFrom::End(0))
+}
+
 /// What the manifest in the folder says, if there is one. Nothing changes: who asks need not own the files.
 ///
 /// # Errors
@@ -134,6 +148,9 @@ impl<D: Disk> LogSet<D> {
         }
         if let Some(manifest) = read_manifest(&set.disk, prefix)? {
             set.manifest = manifest;
+            if names.contains(&unfinished_name(prefix)) {
+                set.disk.remove(&unfinished_name(prefix)).map_err(fail)?;
+            }
         } else if names.iter().any(|name| name == prefix) {
             let base = LogFile { name: prefix.as_bytes().to_vec(), seq: 1 };
             set.write_manifest(Manifest { base: Some(base), ..Manifest::default() })
@@ -141,7 +158,7 @@ impl<D: Disk> LogSet<D> {
         } else {
             return Ok(None);
         }
-        let Manifest { base, increments, history } = &set.manifest;
+        let Manifest { base, increments, history, .. } = &set.manifest;
         let [bases, others] = &mut set.numbers;
         let highest = |files: &mut dyn Iterator<Item = &LogFile>| files.map(|file| file.seq).max();
         *bases = highest(&mut base.iter().chain(history)).unwrap_or(0);
@@ -210,6 +227,16 @@ impl<D: Disk> LogSet<D> {
         history: &str,
         first: &[u8],
     ) -> io::Result<()> {
+        let ends = self
+            .manifest
+            .increments
+            .last()
+            .zip(scan)
+            .map(|(file, scan)| (file.name.as_slice(), scan.end));
+        let mut ends = ends.into_iter().chain(cut.map(|(name, len)| (name.as_bytes(), len)));
+        if ends.any(|(name, end)| self.manifest.sizes.get(name).is_some_and(|size| end < *size)) {
+            self.write_manifest(Manifest { sizes: BTreeMap::new(), ..self.manifest.clone() })?;
+        }
         if let Some((name, len)) = cut {
             let mut torn = self.disk.append(name)?;
             torn.truncate(len)?;
@@ -421,6 +448,10 @@ impl<D: Disk> LogSet<D> {
         let seq = *number;
         let file = LogFile::increment(&self.prefix, seq);
         let name = name_of(&file)?;
+        if self.has_no_files() {
+            self.disk.create(&unfinished_name(&self.prefix))?;
+            self.disk.sync_folder()?;
+        }
         let mut writer = self.disk.create(&name)?;
         let seed = self.seed.map_or(Crc64::new(), |seed| {
             let mut crc = Crc64::continued(seed);
@@ -450,6 +481,10 @@ impl<D: Disk> LogSet<D> {
         let before = self.current.replace(current);
         self.let_go(before);
         Ok(())
+    }
+
+    fn has_no_files(&self) -> bool {
+        self.manifest.base.is_none() && self.manifest.increments.is_empty()
     }
 
     /// Deletes an increment that never got its base. What the manifest on disk may name stays until another one does not.
@@ -484,9 +519,10 @@ impl<D: Disk> LogSet<D> {
         let file = LogFile::base(&self.prefix, *number, rdb);
         self.disk.rename(temporary, &name_of(&file)?)?;
         self.disk.sync_folder()?;
-        let Manifest { base, increments, history } = self.manifest.clone();
+        let Manifest { base, increments, history, .. } = self.manifest.clone();
         let (kept, old) = increments.into_iter().partition(|file| file.seq >= from);
-        let mut manifest = Manifest { base: Some(file.clone()), increments: kept, history };
+        let mut manifest =
+            Manifest { base: Some(file.clone()), increments: kept, history, ..Manifest::default() };
         manifest.history.extend(base);
         manifest.history.extend::<Vec<_>>(old);
         manifest.increments.extend(unlisted.clone());
@@ -565,6 +601,21 @@ impl<D: Disk> LogSet<D> {
         Ok(mark)
     }
 
+    /// Records the sizes of the files in the manifest, after [`LogSet::close`] at an orderly stop.
+    ///
+    /// # Errors
+    /// Those of the disk. The AOF is whole all the same.
+    pub fn record_sizes(&mut self) -> io::Result<()> {
+        let files = self.manifest.base.iter().chain(&self.manifest.increments);
+        let size = |file: &LogFile| Ok((file.name.clone(), size_of_file(&self.disk, &file.name)?));
+        let sizes: BTreeMap<_, _> = files.map(size).collect::<io::Result<_>>()?;
+        if sizes.is_empty() {
+            Ok(())
+        } else {
+            self.write_manifest(Manifest { sizes, ..self.manifest.clone() })
+        }
+    }
+
     /// The mark up to which bytes were written.
     pub fn written(&self) -> u64 {
         self.current.as_ref().map_or(0, |current| current.written.mark)
@@ -587,7 +638,7 @@ impl<D: Disk> LogSet<D> {
     fn write_manifest(&mut self, mut manifest: Manifest) -> io::Result<()> {
         // What an earlier manifest may name, and this one does not, is to be deleted in the end.
         let is_named = |stray: &&LogFile| {
-            let Manifest { base, increments, history } = &manifest;
+            let Manifest { base, increments, history, .. } = &manifest;
             base.iter().chain(increments).chain(history).any(|file| file.name == stray.name)
         };
         let strays: Vec<_> = self.strays.iter().filter(|file| !is_named(file)).cloned().collect();
@@ -597,6 +648,10 @@ impl<D: Disk> LogSet<D> {
         // A manifest that the next start refuses must not replace one that it accepts.
         Manifest::parse(&text).map_err(io::Error::other)?;
         replace(&self.disk, &name, &text)?;
+        if self.has_no_files() {
+            // The next start removes one that stays.
+            let _ = self.disk.remove(&unfinished_name(&self.prefix));
+        }
         self.manifest = manifest;
         self.strays.clear();
         Ok(())

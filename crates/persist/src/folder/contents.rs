@@ -5,7 +5,8 @@ use std::io::{BufReader, Read, Seek, SeekFrom};
 use larder_store::Thresholds;
 
 use super::{Folder, unloaded_name};
-use crate::aof::set::read_manifest;
+use crate::aof::set::{read_manifest, size_of_file, unfinished_name};
+use crate::aof::{Manifest, Shortened};
 use crate::crc64::Crc64;
 use crate::disk::{Entry, Tree};
 use crate::rdb::{Item, Reader};
@@ -30,6 +31,8 @@ pub struct Contents {
     pub has_displaced: bool,
     /// The AOF.
     pub aof: AofFiles,
+    /// What the AOF evidently lacks.
+    pub gap: Option<Gap>,
     /// A replica has noted that it could not run a write.
     pub needs_sync: bool,
 }
@@ -63,6 +66,17 @@ pub enum Lineage {
     Diverges,
 }
 
+/// A loss of data that no crash explains, as in an incomplete copy of the folder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gap {
+    /// There are files of an AOF, but no manifest.
+    NoManifest,
+    /// A file is shorter than an orderly stop has left it.
+    Shortened,
+    /// The load has found a file damaged or missing.
+    Damaged,
+}
+
 /// The files of an AOF.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AofFiles {
@@ -89,6 +103,7 @@ impl<D: Tree> Folder<'_, D> {
             snapshot: has_snapshot.then(|| self.read_snapshot(member)),
             has_displaced: has(self.displaced_name()),
             aof: self.aof_files(),
+            gap: self.gap(),
             needs_sync: has(self.needs_sync_name()),
         }
     }
@@ -125,6 +140,23 @@ impl<D: Tree> Folder<'_, D> {
             }
         }
         found
+    }
+
+    /// The first file of the AOF that is shorter than an orderly stop has left it.
+    pub fn shortened(&self) -> Option<Shortened> {
+        let folder = self.disk.subfolder(self.aof_folder);
+        read_manifest(&folder, self.aof_file)
+            .ok()??
+            .shortened(|name| size_of_file(&folder, name).ok())
+    }
+
+    fn gap(&self) -> Option<Gap> {
+        if self.aof_files() != AofFiles::None {
+            return self.shortened().map(|_| Gap::Shortened);
+        }
+        let names = self.disk.subfolder(self.aof_folder).list().ok()?;
+        let has_parts = Manifest::of_parts(self.aof_file, &names).is_some();
+        (has_parts && !names.contains(&unfinished_name(self.aof_file))).then_some(Gap::NoManifest)
     }
 
     fn aof_files(&self) -> AofFiles {

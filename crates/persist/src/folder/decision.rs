@@ -1,13 +1,14 @@
 //! Decides which files of the data folder are loaded, set aside or deleted. It must never do I/O.
 //!
-//! It keeps four promises. Where two collide, the later one wins.
+//! It keeps five promises. Where two collide, the later one wins.
 //!
 //! 1. After any sync, restart or change of options, a crash leaves at least the data that Valkey would have.
 //! 2. The last copy of any data is never destroyed, and neither is a file that a user has asked for.
 //! 3. Without persistence, a crash never brings old values back, except from a snapshot that the user has made.
 //! 4. A start never prefers older data in silence.
+//! 5. A part of an AOF never passes for the whole.
 
-use super::contents::{AofFiles, Contents, Lineage, Owner};
+use super::contents::{AofFiles, Contents, Gap, Lineage, Owner};
 
 /// The occasion of a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +61,8 @@ pub struct Role {
     pub is_member: bool,
     /// It replicates another server.
     pub is_replica: bool,
+    /// Another node of its shard is running, from which it can get the data.
+    pub can_sync: bool,
 }
 
 /// One of the two kinds of data files.
@@ -88,6 +91,8 @@ pub enum Load {
 pub enum Step {
     /// Renames data that would otherwise be overwritten unread.
     SetAside(Part),
+    /// Renames an AOF that is incomplete or damaged.
+    SetAsideBroken,
     /// Gives the snapshot a second name, under which it outlasts the next save.
     KeepSnapshot,
     /// Moves an AOF of one file into the AOF's folder.
@@ -116,6 +121,9 @@ impl Step {
             Step::SetAside(Part::Snapshot) => Some(
                 "The snapshot has writes that the AOF lacks, but the AOF is loaded, because the snapshot may lack all of its data",
             ),
+            Step::SetAsideBroken => {
+                Some("The AOF is incomplete or damaged, so this node gets the data from its shard")
+            }
             Step::KeepSnapshot => Some(
                 "Keys of the snapshot are dropped, because they exceed maxmemory, the primary lacks them or their slots have moved, and the next save would lose them",
             ),
@@ -162,6 +170,8 @@ pub enum Refusal {
     TwoHistories,
     /// The AOF is the only copy of the data, and no option says whether to load it.
     AofUnchosen,
+    /// The AOF lacks writes, and no other node has them.
+    Incomplete(Gap),
 }
 
 /// The plan for an event.
@@ -227,10 +237,18 @@ fn start(contents: Contents, options: Options, role: Role) -> Result<Plan, Refus
     if contents.snapshot.is_some() || contents.has_displaced {
         plan.load = Load::Snapshot;
     }
+    let lineage = contents.snapshot.and_then(|snapshot| snapshot.lineage);
+    let needs_aof = options.aof == AofOption::On && lineage != Some(Lineage::Continues);
+    if let Some(gap) = contents.gap.filter(|_| needs_aof) {
+        if !role.is_member || !role.can_sync {
+            return Err(Refusal::Incomplete(gap));
+        }
+        plan.steps.push(Step::SetAsideBroken);
+        return Ok(Plan { load: Load::Nothing, ..plan });
+    }
     if contents.aof == AofFiles::None {
         return Ok(plan);
     }
-    let lineage = contents.snapshot.and_then(|snapshot| snapshot.lineage);
     match (options.aof, lineage) {
         // A replica gets its data from the primary.
         (AofOption::Unset, _) if plan.load == Load::Nothing && !role.is_replica => {

@@ -9,7 +9,7 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
-pub use contents::{AofFiles, Contents, Lineage, Owner, Snapshot, restart_mark};
+pub use contents::{AofFiles, Contents, Gap, Lineage, Owner, Snapshot, restart_mark};
 pub use decision::{AofOption, Event, Load, Options, Part, Plan, Refusal, Role, Step, decide};
 
 /// The endings of the folders for the first and for the newest copy of an AOF that has lost to a primary's data.

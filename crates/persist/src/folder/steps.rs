@@ -29,6 +29,9 @@ impl<D: Tree> Folder<'_, D> {
             Step::SetAside(Part::Aof) => {
                 return self.aof_name().map(|name| self.set_aside(name)).transpose();
             }
+            Step::SetAsideBroken => {
+                return self.set_aside(self.aof_name().unwrap_or(self.aof_folder)).map(Some);
+            }
             Step::KeepSnapshot => {
                 let copy = self.free_name(self.snapshot)?;
                 disk.link_into(self.snapshot, disk, &copy)?;

@@ -24,7 +24,7 @@ fn all_contents() -> Vec<Contents> {
     for snapshot in snapshots {
         for aof in [AofFiles::None, AofFiles::Single, AofFiles::Folder] {
             for [has_displaced, needs_sync] in pairs() {
-                all.push(Contents { snapshot, has_displaced, aof, needs_sync });
+                all.push(Contents { snapshot, has_displaced, aof, gap: None, needs_sync });
             }
         }
     }
@@ -54,7 +54,7 @@ fn all_cases() -> Vec<(Event, Contents, Options, Role)> {
                     event,
                     contents,
                     Options { aof, has_save_points },
-                    Role { is_member, is_replica },
+                    Role { is_member, is_replica, can_sync: false },
                 ));
             }
         }
@@ -67,6 +67,21 @@ fn is_disposable(contents: Contents, role: Role) -> bool {
         && contents
             .snapshot
             .is_some_and(|it| matches!(it.owner, Some(Owner::This | Owner::Unnamed)))
+}
+
+#[test]
+fn an_aof_with_a_gap_is_never_loaded_and_goes_aside_only_for_a_running_shard() {
+    for (_, contents, options, role) in all_cases().into_iter().filter(|it| it.0 == Event::Start) {
+        for can_sync in BOTH {
+            let contents = Contents { gap: Some(Gap::Shortened), ..contents };
+            let Ok(plan) = decide(Event::Start, contents, options, Role { can_sync, ..role })
+            else {
+                continue;
+            };
+            assert_ne!(plan.load, Load::Aof, "{contents:?} {options:?}");
+            assert!(!plan.steps.contains(&Step::SetAsideBroken) || (can_sync && role.is_member));
+        }
+    }
 }
 
 #[test]
@@ -83,6 +98,7 @@ fn every_combination_keeps_the_promises() {
                             && lineage == Some(Lineage::Diverges)
                             && !role.is_member
                     }
+                    Refusal::Incomplete(_) => false,
                     Refusal::AofUnchosen => {
                         options.aof == AofOption::Unset && contents.snapshot.is_none()
                     }

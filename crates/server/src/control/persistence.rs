@@ -1,12 +1,12 @@
-//! SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF, BACKUP.RECORD: the commands around the files of the data. How they are written,
-//! `durability` knows.
+//! SAVE, BGSAVE, LASTSAVE, BGREWRITEAOF, BACKUP.RECORD, DATA.INCOMPLETE: the commands around the files of the data. How they are
+//! written, `durability` knows.
 
 use larder_commands::rules::Rules;
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 
 use crate::dispatch::runner::{Call, ControlCommand};
-use crate::durability::save;
 use crate::durability::save_state::SaveError;
+use crate::durability::{incomplete, save};
 use crate::system::clock::now;
 
 const BASE: Draft = Command { ..Command::control(Group::Server) };
@@ -25,6 +25,18 @@ pub const COMMANDS: &[ControlCommand] = &[
             ..BASE.with(Rules::LOCAL)
         },
         record_backup,
+    ),
+    ControlCommand::new(
+        Command {
+            name: "data.incomplete",
+            arity: -2,
+            since: "0.9.0",
+            flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+            summary: "Records that a restore or an import has begun on this node, or that it has ended.",
+            usage: "<SET reason | CLEAR>",
+            ..BASE.with(Rules::LOCAL)
+        },
+        mark_incomplete,
     ),
     ControlCommand::new(
         Command {
@@ -161,6 +173,26 @@ fn record_backup(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Comm
             "ERR the time is kept only until a restart, because dir cannot be written: {error}"
         ))
     })?;
+    call.reply().ok();
+    Ok(())
+}
+
+fn mark_incomplete(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let (mark, config) =
+        (&call.runner.server.durability.incomplete, call.runner.server.node.config());
+    let stored = match args.len() {
+        3 if args.is(1, "SET") => {
+            let wrong = CommandError::text("ERR the reason must be a short line of ASCII text");
+            let stored = mark.set(incomplete::parse(args.at(2)).ok_or(wrong)?, &config.dbfilename);
+            // Without persistence, the data does not outlast a restart either.
+            stored.or_else(|error| {
+                if config.appendonly || !config.save.is_empty() { Err(error) } else { Ok(()) }
+            })
+        }
+        2 if args.is(1, "CLEAR") => mark.clear(&config.dbfilename),
+        _ => return Err(CommandError::SYNTAX),
+    };
+    stored.map_err(|error| CommandError::new(format!("ERR dir cannot be written: {error}")))?;
     call.reply().ok();
     Ok(())
 }

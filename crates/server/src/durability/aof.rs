@@ -518,12 +518,22 @@ impl Writer {
             // The last chance.
             let _ = log.mend();
         }
+        let is_stop = ended;
         let ended = log.drain(&*self.server, &config, None).and_then(|()| {
             log.note_rest(&*self.server)?;
             log.note_ancestry(point.flatten().and_then(|point| point.ancestry))?;
             log.sync(&*self.server)?;
             log.set.close().map_err(Trouble::Disk)
         });
+        if is_stop
+            && ended.is_ok()
+            && let Err(error) = log.set.record_sizes()
+        {
+            warning(&format!(
+                "The manifest does not record the sizes of the AOF's files: {}",
+                reason_of(&error)
+            ));
+        }
         drop(closing);
         match ended {
             Ok(_) => {

@@ -43,6 +43,12 @@ pub fn check(config: &Config) -> Result<(), String> {
     manifest.map(drop).map_err(|error| error.to_string())
 }
 
+/// Whether the manifest can be read, but not understood.
+pub(super) fn has_damaged_manifest(config: &Config) -> bool {
+    let read = folder(config).map(|disk| set::read_manifest(&disk, &config.appendfilename));
+    matches!(read, Ok(Err(set::SetError::Manifest(..))))
+}
+
 /// Opens the folder of the AOF, and its files if there are any. Only for who owns them: what was left unfinished goes.
 ///
 /// # Errors

@@ -5,11 +5,12 @@
 use std::io::{self, BufRead};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use larder_cluster::layout::WorkKind;
 use larder_cluster::replication::{Ancestry, Offset, Position, ReplicationId};
-use larder_persist::aof::load::{Loaded, Repeat, load as repeat_all};
+use larder_persist::aof::load::{LoadError, Loaded, Repeat, load as repeat_all};
 use larder_persist::aof::set::{LogSet, TEMPORARY};
 use larder_persist::aof::{Commands, Place};
 use larder_persist::disk::{Disk, DiskWriter};
@@ -19,7 +20,7 @@ use larder_protocol::ArgRange;
 use larder_store::DbIndex;
 use parking_lot::MutexGuard;
 
-use super::aof_files::{Started, notes, open, reason_of, select};
+use super::aof_files::{Started, has_damaged_manifest, notes, open, reason_of, select};
 use super::apply::{Applier, ApplierGuard, ApplyError, Crew, Progress, Requests, Source};
 use super::cut::Cut;
 use super::files::FolderDisk;
@@ -43,7 +44,12 @@ use crate::tier::Loading;
 /// Why the server must not start: which file breaks, where and why.
 pub fn start(server: &dyn DurabilityHost, wanted: Load) -> Result<Started, String> {
     let config = server.node().config();
-    let (disk, set) = open(&config)?;
+    let (disk, set) = match open(&config) {
+        Err(reason) if has_damaged_manifest(&config) => {
+            return start_empty(server, &config, reason);
+        }
+        opened => opened?,
+    };
     let Some(mut set) = set else {
         if wanted == Load::Snapshot {
             notice("There is no append-only file yet: it begins with the data of the RDB file");
@@ -51,7 +57,13 @@ pub fn start(server: &dyn DurabilityHost, wanted: Load) -> Result<Started, Strin
         }
         return first(server, &config, disk);
     };
-    let (loaded, database) = load(server, &config, &set)?;
+    let (loaded, database) = match load(server, &config, &set) {
+        Ok(found) => found,
+        Err(error) if error.is_damage() => {
+            return start_empty(server, &config, explain(&config, &error));
+        }
+        Err(error) => return Err(explain(&config, &error)),
+    };
     let torn_place = || loaded.torn_place.as_ref().filter(|_| has_roster(&config));
     let ancestry = loaded.ancestry.as_deref().and_then(Ancestry::parse);
     let (reader, history) =
@@ -69,6 +81,26 @@ pub fn start(server: &dyn DurabilityHost, wanted: Load) -> Result<Started, Strin
     Ok(Started { set, reader, before })
 }
 
+/// Goes on without an AOF that is damaged for this `reason`, if the node's shard has the data.
+fn start_empty(
+    server: &dyn DurabilityHost,
+    config: &Config,
+    reason: String,
+) -> Result<Started, String> {
+    // A shutdown ends the load with an error too.
+    if server.node().stopping.load(Ordering::Acquire) || !data_folder::set_damaged_aof_aside(server)
+    {
+        return Err(reason);
+    }
+    warning(&format!("The damage that was found: {reason}"));
+    server.node().exclusively(|_| databases::flush_all(server, now(), true));
+    first(server, config, open(config)?.0)
+}
+
+fn explain(config: &Config, error: &LoadError) -> String {
+    format!("{}/{error}", config.appenddirname)
+}
+
 /// A node that does not know its position needs a full sync. Other servers do not keep the roster in
 /// nodes.conf, so the roster proves that the last process with these files was Larder.
 fn has_roster(config: &Config) -> bool {
@@ -80,7 +112,7 @@ fn load(
     server: &dyn DurabilityHost,
     config: &Config,
     set: &LogSet<FolderDisk>,
-) -> Result<(Loaded, DbIndex), String> {
+) -> Result<(Loaded, DbIndex), LoadError> {
     let applier = Applier::new(server, DbIndex(0));
     repeat_files(server, config, set, applier, &mut server.node().applier_state.lock(), true)
 }
@@ -107,7 +139,7 @@ pub(super) fn reload(
     }
     // These changes were counted when they were made.
     (applier_state.stats, applier_state.commands) = counted;
-    loaded.map(|(loaded, _)| loaded)
+    loaded.map(|(loaded, _)| loaded).map_err(|error| explain(&config, &error))
 }
 
 /// `shares`: others get to look at the data in between.
@@ -118,7 +150,7 @@ fn repeat_files(
     applier: Applier<'_>,
     applier_state: &mut ApplierGuard<'_>,
     shares: bool,
-) -> Result<(Loaded, DbIndex), String> {
+) -> Result<(Loaded, DbIndex), LoadError> {
     let begun = Instant::now();
     let (mut places, mut total) = (Vec::new(), 0);
     for name in set.files().unwrap_or_default() {
@@ -144,7 +176,7 @@ fn repeat_files(
         let loaded = repeat_all(set, config.aof_load_truncated, &mut repeater);
         (loaded, repeater.applier.database(), repeater.arrivals)
     });
-    let loaded = loaded.map_err(|error| format!("{}/{error}", config.appenddirname))?;
+    let loaded = loaded?;
     arrivals.finish();
     if let Some(text) = &loaded.warning {
         warning(&format!("!!! Warning: short read while loading the AOF file !!! {text}"));

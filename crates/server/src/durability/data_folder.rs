@@ -3,6 +3,7 @@
 
 pub mod diverged;
 pub mod restart;
+mod siblings;
 
 use std::io;
 use std::path::Path;
@@ -12,7 +13,8 @@ use larder_cluster::bus::flags;
 use larder_cluster::nodes_conf::NodesConf;
 use larder_persist::aof::set::LogSet;
 use larder_persist::folder::{
-    AofOption, Event, Folder, Lineage, Load, Options, Plan, Refusal, Role, Step, decide,
+    AofOption, Contents, Event, Folder, Gap, Lineage, Load, Options, Plan, Refusal, Role, Step,
+    decide,
 };
 
 use super::aof_files;
@@ -53,7 +55,7 @@ pub(super) fn nodes_conf(config: &Config) -> Option<NodesConf> {
 pub fn require_choice_of_aof(config: &Config) -> Result<(), String> {
     let folder = folder_at(config, Path::new(&config.dir));
     let options = Options { aof: AofOption::Unset, ..options(config) };
-    let role = Role { is_member: false, is_replica: config.replicaof.is_some() };
+    let role = Role { is_replica: config.replicaof.is_some(), ..Role::default() };
     let plan = decide(Event::Start, folder.look(None), options, role);
     plan.map(drop).map_err(|refusal| explain(refusal, &folder, &config.dir))
 }
@@ -63,6 +65,16 @@ pub fn require_choice_of_aof(config: &Config) -> Result<(), String> {
 /// # Errors
 /// Only an operator can choose, or a file cannot be renamed.
 pub fn start(server: &dyn DurabilityHost) -> Result<Load, String> {
+    prepare(server, None)
+}
+
+/// Sets an AOF aside whose load has failed, if this node can get the data from its shard. Returns whether it has.
+pub(super) fn set_damaged_aof_aside(server: &dyn DurabilityHost) -> bool {
+    prepare(server, Some(Gap::Damaged)) == Ok(Load::Nothing)
+}
+
+/// `found` is a gap in the AOF that only a load can find.
+fn prepare(server: &dyn DurabilityHost, found: Option<Gap>) -> Result<Load, String> {
     let (config, state) = (server.node().config(), &server.durability().folder);
     let folder = folder(&config);
     let nodes = nodes_conf(&config).map(|conf| conf.nodes).unwrap_or_default();
@@ -70,9 +82,14 @@ pub fn start(server: &dyn DurabilityHost) -> Result<Load, String> {
     let role = Role {
         is_member: config.cluster_enabled,
         is_replica: config.replicaof.is_some() || own.is_some_and(|node| node.primary.is_some()),
+        can_sync: false,
     };
     let id = own.map(|node| node.id.to_string());
-    let plan = decide(Event::Start, folder.look(id.as_deref()), options(&config), role);
+    let contents = folder.look(id.as_deref());
+    let contents = Contents { gap: found.or(contents.gap), ..contents };
+    // Looking for the other nodes takes time.
+    let can_sync = contents.gap.is_some() && config.appendonly && siblings::is_one_running(&nodes);
+    let plan = decide(Event::Start, contents, options(&config), Role { can_sync, ..role });
     let plan = plan.map_err(|refusal| explain(refusal, &folder, &config.dir))?;
     carry_out(&config, &plan, None).map_err(|error| error.to_string())?;
     if let Some(aof) = folder.aof_name().filter(|_| plan.ignores_aof) {
@@ -82,28 +99,12 @@ pub fn start(server: &dyn DurabilityHost) -> Result<Load, String> {
             config.dir
         ));
     }
-    if config.appendonly && folder.aof_name().is_none() {
-        warn_of_unlisted(&config);
-    }
     server.durability().aof.inherit(plan.lineage);
     state.restart.lock().found(id.filter(|_| plan.awaits_write));
     state.needs_sync.store(plan.needs_sync, Relaxed);
     state.ignores_aof.store(plan.ignores_aof, Relaxed);
     look_for_unloaded(server);
     Ok(plan.load)
-}
-
-/// Names the files in an AOF's folder that has no manifest. They stay, because the new AOF takes other names.
-fn warn_of_unlisted(config: &Config) {
-    let entries = std::fs::read_dir(&config.appenddirname).into_iter().flatten().flatten();
-    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-    for name in names.filter(|name| name.starts_with(&config.appendfilename)) {
-        warning(&format!(
-            "WARNING: {}/{}/{name} is not loaded, because the AOF has no manifest. If it has your data, stop the server, and put \
-             the manifest back",
-            config.dir, config.appenddirname
-        ));
-    }
 }
 
 fn explain(refusal: Refusal, folder: &Folder<'_, FolderDisk>, dir: &str) -> String {
@@ -115,6 +116,18 @@ fn explain(refusal: Refusal, folder: &Folder<'_, FolderDisk>, dir: &str) -> Stri
              from the AOF, move {snapshot} out of that folder. To start from {snapshot}, move {aof} out instead; the server then \
              writes a new AOF"
         ),
+        Refusal::Incomplete(gap) => {
+            let manifest = format!("{dir}/{aof}/{}.manifest", folder.aof_file);
+            let cause = match (gap, folder.shortened()) {
+                (Gap::NoManifest, _) => format!("{manifest} is missing"),
+                (_, Some(file)) => file.to_string(),
+                (_, None) => "it is damaged".to_owned(),
+            };
+            format!(
+                "The AOF in {dir}/{aof} is incomplete: {cause}. Copy the whole folder again, or restore a backup. To go on with what \
+                 is there, run `larder check {manifest} --accept-loss`"
+            )
+        }
         Refusal::AofUnchosen => format!(
             "The data in {dir} is only in an AOF, and the configuration does not turn the AOF on, so the server would start empty. Set \
              appendonly yes to load that data, or appendonly no to start without it."
@@ -124,7 +137,11 @@ fn explain(refusal: Refusal, folder: &Folder<'_, FolderDisk>, dir: &str) -> Stri
 
 /// The plan of a running server. `owner` is the node ID under which it has last saved or found the snapshot of a planned restart.
 fn plan(server: &dyn DurabilityHost, config: &Config, event: Event, owner: Option<&str>) -> Plan {
-    let role = Role { is_member: config.cluster_enabled, is_replica: server.is_replica() };
+    let role = Role {
+        is_member: config.cluster_enabled,
+        is_replica: server.is_replica(),
+        can_sync: false,
+    };
     match decide(event, folder(config).look(owner), options(config), role) {
         Ok(plan) => plan,
         Err(refusal) => unreachable!("only a start is refused: {refusal:?}"),
@@ -147,7 +164,7 @@ fn report(config: &Config, step: Step, outcome: io::Result<Option<String>>) -> i
         }
         (Ok(_), Some(reason)) => notice(reason),
         (Ok(_), None) => {}
-        (Err(error), Some(reason)) if matches!(step, Step::SetAside(_)) => {
+        (Err(error), Some(reason)) if matches!(step, Step::SetAside(_) | Step::SetAsideBroken) => {
             let text =
                 format!("{reason}. It cannot be set aside: {error}. Move its data out of {dir}");
             return Err(io::Error::new(error.kind(), text));

@@ -9,6 +9,7 @@ use larder_engine::restrictions::Restrictions;
 use super::aof_state::{Aof, LAG_BYTES_MAX};
 use super::folder_state::DataFolder;
 use super::gate::CommitGate;
+use super::incomplete::Incomplete;
 use super::last_backup::LastBackup;
 use super::point::Point;
 use super::progress::Progress;
@@ -25,6 +26,8 @@ pub struct Durability {
     pub folder: DataFolder,
     /// When the last backup was taken.
     pub last_backup: LastBackup,
+    /// Whether a restore or an import has not ended.
+    pub incomplete: Incomplete,
     /// How far the loading is.
     pub load_progress: Progress,
     /// The append-only file, which is written from the journal.
@@ -40,6 +43,7 @@ impl Durability {
             saves: Saves::new(now().0 / 1000, restrictions.clone()),
             folder: DataFolder::default(),
             last_backup: LastBackup::default(),
+            incomplete: Incomplete::default(),
             load_progress: Progress::default(),
             aof: Aof::default(),
             gate: CommitGate::new(restrictions.clone()),

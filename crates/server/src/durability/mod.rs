@@ -18,6 +18,7 @@ pub mod folder_state;
 pub mod fsync;
 pub mod gate;
 pub mod host;
+pub mod incomplete;
 pub mod last_backup;
 pub mod leftovers;
 mod pace;

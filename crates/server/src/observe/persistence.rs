@@ -139,6 +139,11 @@ pub const PERSISTENCE: &[Metric] = &[
             time.map_or(Absent, |at_s| Signed((now().0 / 1000 - at_s).max(0)))
         },
     ),
+    Metric::text(
+        "data_incomplete",
+        "The restore or import that has begun on this node and has not ended, or none.",
+        |s| Value::Text(s.server.durability.incomplete.reason().unwrap_or_else(|| "none".into())),
+    ),
     Metric::text("rdb_last_bgsave_status", "The result of the last save: ok or err.", |s| {
         Word(if s.server.durability.saves.last().ok { "ok" } else { "err" })
     }),
