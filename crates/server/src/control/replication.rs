@@ -74,7 +74,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             since: "6.2.0",
             flags: ADMIN.or(Flags::STALE),
             summary: "Hands the role of primary over to a replica, once that replica has caught up.",
-            usage: "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]",
+            usage: "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds] [ACCEPT-LOSS]",
             ..BASE.with(Rules::LOCAL.and(Special::Logged))
         },
         failover_command,
@@ -204,6 +204,7 @@ fn failover_command(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), C
         ));
     }
     let (mut target, mut timeout_ms, mut abort, mut force) = (None, None, false, false);
+    let mut accepts_loss = false;
     let mut at = 1;
     while at < args.len() {
         if args.is(at, "TIMEOUT") && args.len() > at + 1 && timeout_ms.is_none() {
@@ -226,6 +227,9 @@ fn failover_command(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), C
         } else if args.is(at, "FORCE") && !force {
             force = true;
             at += 1;
+        } else if args.is(at, "ACCEPT-LOSS") && !accepts_loss {
+            accepts_loss = true;
+            at += 1;
         } else {
             return Err(CommandError::SYNTAX);
         }
@@ -237,7 +241,11 @@ fn failover_command(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), C
         }
         failover::abort(server)?;
     } else {
-        failover::begin(server, Wanted { target, force, timeout_ms }, call.runner.now)?;
+        failover::begin(
+            server,
+            Wanted { target, force, accepts_loss, timeout_ms },
+            call.runner.now,
+        )?;
     }
     call.reply().ok();
     Ok(())

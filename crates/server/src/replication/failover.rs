@@ -4,11 +4,12 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::time::Millis;
-use larder_cluster::replication::Stage;
+use larder_cluster::replication::{ReplicaState, Stage};
 use larder_commands::CommandError;
 
 use super::failover_state::{Run, Wanted};
 use super::host::ReplicationHost;
+use super::outlet::droppable_writes;
 use super::primary::Primary;
 use super::roles;
 use crate::node::client_slots::Others;
@@ -50,6 +51,11 @@ pub fn begin(
                 return Err(CommandError::text("ERR FAILOVER target replica is not online."));
             }
         }
+    }
+    if let Some(kinds) = dropped_by_all(server, &wanted) {
+        return Err(CommandError::new(format!(
+            "ERR The replica is no Larder, and may have dropped {kinds}. If it has them, or to give them up, add ACCEPT-LOSS"
+        )));
     }
     notice("FAILOVER requested: writes pause until a replica has everything");
     let deadline = wanted.timeout_ms.map(|ms| now.saturating_add(ms));
@@ -110,13 +116,36 @@ fn stage_of(server: &dyn ReplicationHost, target: &Primary) -> Option<Stage> {
     })
 }
 
+/// The kinds of writes that a replica may have dropped, unless that is accepted.
+fn dropped(replica: &ReplicaState, wanted: &Wanted) -> Vec<&'static str> {
+    if wanted.accepts_loss { Vec::new() } else { droppable_writes(replica) }
+}
+
+/// What the wanted replica may have dropped; without a target, only if that holds for every replica.
+fn dropped_by_all(server: &dyn ReplicationHost, wanted: &Wanted) -> Option<String> {
+    let replicas = server.replication().replicas.all();
+    let lists = replicas.iter().filter_map(|replica| {
+        let state = replica.replica_state.lock();
+        let place = Primary { host: replica.host(&state), port: state.port };
+        wanted
+            .target
+            .as_ref()
+            .is_none_or(|target| *target == place)
+            .then(|| dropped(&state, wanted))
+    });
+    lists.min_by_key(Vec::len).filter(|kinds| !kinds.is_empty()).map(|kinds| kinds.join(" and "))
+}
+
 /// A replica that has everything, if it is one that may lead.
-fn caught_up(server: &dyn ReplicationHost, target: Option<&Primary>) -> Option<Primary> {
+fn caught_up(server: &dyn ReplicationHost, wanted: &Wanted) -> Option<Primary> {
     let end = server.engine().journal.end();
     server.replication().replicas.all().iter().find_map(|replica| {
         let replica_state = replica.replica_state.lock();
         let place = Primary { host: replica.host(&replica_state), port: replica_state.port };
-        let fits = target.is_none_or(|target| *target == place);
+        let fits = match &wanted.target {
+            Some(target) => *target == place,
+            None => dropped(&replica_state, wanted).is_empty(),
+        };
         (fits && replica_state.stage == Stage::Online && replica_state.acked >= end)
             .then_some(place)
     })
@@ -131,7 +160,7 @@ pub fn tick(server: &dyn ReplicationHost, now: Millis) {
         Some((run.wanted.clone(), run.deadline.is_some_and(|deadline| deadline <= now)))
     };
     let Some((wanted, late)) = waiting() else { return };
-    if late || caught_up(server, wanted.target.as_ref()).is_some() {
+    if late || caught_up(server, &wanted).is_some() {
         server.node().exclusively(|states| {
             // Until now it may have been aborted, or a question to the replicas been added to the stream.
             if let Some((wanted, late)) = waiting() {
@@ -142,7 +171,7 @@ pub fn tick(server: &dyn ReplicationHost, now: Millis) {
 }
 
 fn go_on(server: &dyn ReplicationHost, states: &mut Others<'_>, wanted: Wanted, late: bool) {
-    match (caught_up(server, wanted.target.as_ref()), wanted.target) {
+    match (caught_up(server, &wanted), wanted.target) {
         (Some(next), _) => ask(server, states, next),
         (None, _) if !late => {}
         (None, Some(target)) if wanted.force => {

@@ -14,6 +14,8 @@ pub struct Wanted {
     pub target: Option<Primary>,
     /// It is to lead when the time is over, even if it lacks something.
     pub force: bool,
+    /// It may lead although it may have dropped writes that it cannot read.
+    pub accepts_loss: bool,
     /// Milliseconds; `None`: as long as it takes.
     pub timeout_ms: Option<i64>,
 }

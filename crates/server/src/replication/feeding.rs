@@ -25,7 +25,7 @@ use larder_protocol::request::{RequestLimits, RequestParser, Step};
 use super::gathering::{Piece, Recipe, Ticket};
 use super::host::ReplicationHost;
 use super::lag::Lag;
-use super::outlet::{FieldTtlWarning, ModuleTypeWarning, Pushed};
+use super::outlet::{FieldTtlWarning, ModuleTypeWarning, Pushed, may_lack_field_ttl};
 use super::primary::LinkState;
 use super::replicas::Replica;
 use crate::client::connection::Client;
@@ -617,12 +617,6 @@ fn version_for(server: &dyn ReplicationHost, replica_state: &ReplicaState) -> Ve
         _ if saves.needs_newer_version() => Version::REDIS_FIELD_TTL,
         _ => Version::DEFAULT,
     }
-}
-
-/// Whether a replica may be one that has no TTLs of hash fields: Redis before 7.4, which does not say its version, or
-/// Valkey before 9.
-fn may_lack_field_ttl(replica_state: &ReplicaState) -> bool {
-    !replica_state.is_larder && replica_state.version < 0x0009_0000
 }
 
 /// What ends a snapshot of unknown length.

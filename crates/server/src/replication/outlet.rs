@@ -169,6 +169,30 @@ impl Flow {
     }
 }
 
+/// Whether TTLs of hash fields have gone to a replica that may ignore them.
+static HAS_SENT_FIELD_TTLS: AtomicBool = AtomicBool::new(false);
+
+/// What this process has held that Redis and Valkey need a module for.
+fn used_types() -> impl Iterator<Item = &'static str> {
+    let indexes = search::stored::has_had_any().then_some("search indexes");
+    modules::used().map(|it| it.plural).chain(indexes)
+}
+
+/// Whether a replica may be one that has no TTLs of hash fields: Redis before 7.4, which does not say its version, or
+/// Valkey before 9.
+pub fn may_lack_field_ttl(replica_state: &ReplicaState) -> bool {
+    !replica_state.is_larder && replica_state.version < 0x0009_0000
+}
+
+/// The kinds of writes that a replica may have dropped without telling its primary.
+pub fn droppable_writes(replica: &ReplicaState) -> Vec<&'static str> {
+    let ttls = may_lack_field_ttl(replica) && HAS_SENT_FIELD_TTLS.load(Ordering::Relaxed);
+    used_types()
+        .filter(|_| !replica.is_larder)
+        .chain(ttls.then_some("TTLs of hash fields"))
+        .collect()
+}
+
 /// Warns once before JSON documents, Bloom filters or search indexes go to a replica that may be unable to read them.
 #[derive(Clone, Copy, Default)]
 pub struct ModuleTypeWarning {
@@ -184,13 +208,9 @@ impl ModuleTypeWarning {
 
     /// Logs the warning if it is pending and this node has had such a value.
     pub fn log_if_due(&mut self, stream: &Stream) {
-        let used = || {
-            let indexes = search::stored::has_had_any().then_some("search indexes");
-            modules::used().map(|it| it.plural).chain(indexes)
-        };
-        if self.is_pending && used().next().is_some() {
+        if self.is_pending && used_types().next().is_some() {
             self.is_pending = false;
-            let types = used().collect::<Vec<_>>().join(" and ");
+            let types = used_types().collect::<Vec<_>>().join(" and ");
             warning(&format!(
                 "Replica {} may be sent {types}. Unless it has a module that reads them, it cannot stay in sync",
                 stream.peer()
@@ -215,6 +235,7 @@ impl FieldTtlWarning {
     /// Logs the warning if it is still pending.
     pub fn log(&mut self, stream: &Stream) {
         if self.finder.take().is_some() {
+            HAS_SENT_FIELD_TTLS.store(true, Ordering::Relaxed);
             let peer = stream.peer();
             warning(&format!(
                 "Hash fields have TTLs, which Redis before 7.4 and Valkey before 9.0 do not know. If replica {peer} is one of \
