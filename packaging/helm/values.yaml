@@ -10,17 +10,19 @@ unshardedDatabases: null
 replicas: 2
 # Acknowledges a write only when every in-sync replica has it.
 noLoss: false
-# Rebuilds a shard without its keys if all its pods return with empty volumes. It needs three pods, and a majority with their volumes.
-# It also lets a change switch off `noLoss` or the AOF.
-acceptLoss: false
-# Lets a change evict keys that `noeviction`, a `volatile-` policy or a kept group protects now. Set it for one upgrade only.
-allowEviction: false
-# Lets a change remove a user's password, or switch off an option that keeps strangers out. Set it for one upgrade only.
-allowOpenAccess: false
-# Lets the cluster grow beyond one shard although recent requests would then get CROSSSLOT. Set it for one upgrade only.
-allowCrossslot: false
-# Lets a shard get a replica that is too small for its primary, as when one upgrade adds pods and lowers their memory. Set it for one upgrade only.
-allowSmallReplica: false
+# The next five are consents. Each is a list of what it covers, and the refusal of a change names the entry that it needs.
+# Rebuilds a shard without its keys if all its pods return with empty volumes, or lets a change switch off `noLoss` or the AOF.
+#   ["appendonly=no"]
+acceptLoss: []
+# Lets a change evict keys that `noeviction`, a `volatile-` policy or a kept group protects now.
+#   ["maxmemory-policy=allkeys-adaptive"]
+allowEviction: []
+# Lets a change remove a user's password, or switch off an option that keeps strangers out.
+allowOpenAccess: []
+# Lets the cluster grow beyond one shard although recent requests would then get CROSSSLOT.
+allowCrossslot: []
+# Lets a shard get a replica that is too small for its primary, as when one upgrade adds pods and lowers their memory.
+allowSmallReplica: []
 
 auth:
   # false: the default user needs no password. A change restarts the nodes.
@@ -45,9 +47,11 @@ oncall:
 # `appendonly yes` and `cluster-node-timeout 3000`.
 options: {}
 
-# Key groups besides the recommended `jobs` and `sessions`. An entry with one of those names replaces that group.
-#   {rails: "db=2 evict", express: "prefix=sess: keep"}
+# Key groups to add to the cluster's. An entry with the name of a present group, such as `jobs` or `sessions`, replaces that group.
+#   {rails: "db=2 evict", carts: "prefix=cart: keep"}
 keyGroups: {}
+# The names of groups to remove. A group that only leaves `keyGroups` stays.
+removeKeyGroups: []
 
 image:
   # The name under which you have pushed the image.
@@ -79,7 +83,7 @@ nodes:
 
 persistence:
   # false: a cache in memory only, without volumes. It serves again by itself after any outage, but is empty once all pods of a
-  # shard have stopped. It implies `acceptLoss`, and cannot change later.
+  # shard have stopped. It needs no `acceptLoss` for that, and cannot change later.
   enabled: true
 # Installs even if the volume or the memory limit is too small for a full cache.
 skipSizeCheck: false

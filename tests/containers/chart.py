@@ -147,7 +147,7 @@ def resize(cache: Release, checker: Checker, shards: int, replicas: int, kills: 
     # Leaving no-loss mode needs consent.
     is_no_loss = "no_loss_in_sync" in cache.connect(7000).info()
     cache.upgrade(
-        shards=shards, replicas=replicas, noLoss=False, acceptLoss=is_no_loss, allowCrossslot=old_shards == 1 < shards
+        shards=shards, replicas=replicas, noLoss=False, acceptLoss=["noLoss=false"] * is_no_loss, allowCrossslot=[f"shards={shards}"]
     )
     assert cache.pods("apply")[0].starts == 1 + kills
     nodes = cache.connect(7000).execute_command("CLUSTER NODES").values()
@@ -280,7 +280,7 @@ def restore(cache: Release, checker: Checker) -> None:
     assert full.filler_bytes() >= held - OTHER_EVICTIONS
     print("  the backup of a full cache restored under the same memory limit")
     full.uninstall()
-    values = {"shards": 2, "replicas": 1, "tier": {"enabled": True}, "allowCrossslot": True}
+    values = {"shards": 2, "replicas": 1, "tier": {"enabled": True}, "allowCrossslot": ["shards=2"]}
     values["nodes"] = VALUES["nodes"] | {"volume": {"size": "167Gi"}}
     copy = Release(cache.kubelet, "copy", values | RESTORING)
     copy.await_whole()
@@ -303,7 +303,7 @@ def reinstall(kubelet: Kubelet) -> None:
         client = new.connect()
         return sum(client.get(f"1:{number}") == b"%d" % number for number in range(manifests.KEYS))
 
-    plane.helm("upgrade", new.name, CHART, "--reset-then-reuse-values", "--wait", "--set=shards=3,replicas=1,allowCrossslot=true")
+    plane.helm("upgrade", new.name, CHART, "--reset-then-reuse-values", "--wait", "--set=shards=3,replicas=1,allowCrossslot={shards=3}")
     new.values |= {"shards": 3, "replicas": 1}
     new.await_whole()
     new.assert_apart()
@@ -322,7 +322,7 @@ def lose_shard(cache: Release) -> int:
     keys, history = primary.dbsize(), primary.info()["master_replid"]
     replace_volumes(cache, [pod for pod in cache.pods() if cache.connect(7000, pod).info()["master_replid"] == history])
     until("apply names the cure", lambda: "acceptLoss" in cache.plans(), pause=1)
-    cache.upgrade(acceptLoss=True)
+    cache.upgrade(acceptLoss=re.findall(r'"(shard=\w+)"', cache.plans()))
     cache.await_whole()
     return keys
 

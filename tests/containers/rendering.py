@@ -49,7 +49,7 @@ WRONG: list[tuple[Object, str]] = [
     ({"nodes": {"config": "port 6379"}}, "needs 'port 7000'"),
     ({"image": {"repository": "larder:1.0"}}, "into image.tag"),
     ({"options": {"proto-max-bulk-len": "1kb"}}, "must be between"),
-    ({"options": {"key-groups": "jobs prefix=bull:* keep"}}, "without wildcards"),
+    ({"options": {"key-groups": "jobs prefix=bull:* keep"}}, "a * within a prefix"),
     ({"options": {"key-groups": "jobs keep"}}, "key-groups needs"),
     ({"keyGroups": {"rails": "db=2 keep evict"}}, "not with both keep and evict"),
     ({"keyGroups": {"rails": "prefix='cache:' evict"}}, "or quotes"),
@@ -84,8 +84,10 @@ def check_policies(text: str) -> None:
 def check_key_groups(plane: ControlPlane) -> None:
     values = {"keyGroups": {"rails": "db=2 evict", "jobs": "db=1 keep"}, "nodes": {"config": "key-groups locks prefix=lock: keep"}}
     sessions = "sessions prefix=session: prefix=:1:django.contrib.sessions keep"
-    assert f"{sessions} locks prefix=lock: keep jobs db=1 keep rails db=2 evict" in render(plane, values)
-    assert render(plane, values).count("jobs prefix=bull:") == 1, "only the nodes' file has the replaced group"
+    assert "key-groups: jobs db=1 keep rails db=2 evict" in render(plane, values), "apply adds them to the file's groups"
+    before_0_9 = render(plane, {**values, "image": {"tag": "0.8.0"}})
+    assert f"{sessions} locks prefix=lock: keep jobs db=1 keep rails db=2 evict" in before_0_9
+    assert before_0_9.count("jobs prefix=bull:") == 1, "only the nodes' file has the replaced group"
 
 
 def check_tls_is_fixed(plane: ControlPlane) -> None:

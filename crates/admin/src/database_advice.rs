@@ -9,13 +9,12 @@ use std::time::{Duration, Instant};
 
 use larder_base::DatabaseSet;
 use larder_remote::{Connection, Error};
-use larder_store::expendable::Expendable;
-use larder_store::kept::Kept;
 
+use crate::Address;
+use crate::eviction_rules::{EvictionRules, Key, ValueKind};
 use crate::info::{Evicts, Info};
 use crate::operation::Failure;
 use crate::replies::{items, text};
-use crate::{Address, kept};
 
 /// The option that allows transactions across slots.
 pub const SPLIT_OPTION: &str = "forward-split-transactions";
@@ -23,8 +22,6 @@ pub const SPLIT_OPTION: &str = "forward-split-transactions";
 pub const CROSS_SLOT_WARNING: &str = "With more than one shard, transactions, scripts and atomic commands such as RENAME get CROSSSLOT in a \
     sharded database if their keys are in several slots, also on the forwarding port. Programs that need them, such as job queues, \
     need an unsharded database (`larder cluster database unshard`).";
-/// How the operator accepts that.
-pub const CONSENT: &str = "To go on as it is, add --allow-crossslot";
 
 /// A database that cannot be read within this time is taken to hold keys that must stay.
 const SCAN_TIME: Duration = Duration::from_secs(20);
@@ -38,32 +35,11 @@ pub struct Holdings {
     pub has_kept: bool,
 }
 
-/// Which keys a server may evict.
-pub struct EvictionRules {
-    evicts: Evicts,
-    kept: Option<Kept>,
-    expendable: Option<Expendable>,
-}
-
 impl EvictionRules {
-    /// The rules of these values of `maxmemory-policy` and `key-groups`.
-    #[must_use]
-    pub fn new(policy: &str, groups: &str) -> EvictionRules {
-        let (kept, expendable) = (kept::rules(groups), kept::expendable(groups));
-        EvictionRules { evicts: Evicts::of(policy), kept, expendable }
-    }
-
-    /// Counts a key of database `db`.
-    pub fn add(&self, to: &mut Holdings, (db, key): (u8, &[u8]), has_ttl: bool, is_string: bool) {
-        let is_expendable =
-            || is_string && self.expendable.as_ref().is_some_and(|it| it.has_string(db, key));
-        to.has_kept |= self.kept.as_ref().is_some_and(|kept| kept.has(db, key));
-        to.has_lasting |= to.has_kept
-            || match self.evicts {
-                Evicts::Nothing => true,
-                Evicts::KeysWithTtl => !has_ttl && !is_expendable(),
-                Evicts::AnyKey => false,
-            };
+    /// Counts a key.
+    pub fn add(&self, to: &mut Holdings, key: Key<'_>) {
+        to.has_kept |= self.keeps(key.db, key.name);
+        to.has_lasting |= !self.may_evict(key);
     }
 
     /// Reads the selected keys of a node's database `from`, and judges them as keys of database `db`. The connection must have
@@ -118,10 +94,14 @@ impl EvictionRules {
                 let answers = node.pipeline(&names.iter().flat_map(ask).collect::<Vec<_>>())?;
                 for (name, [ttl, kind]) in names.iter().zip(answers.as_chunks().0) {
                     let has_ttl = ttl.as_integer().is_some_and(|ttl| ttl != -1);
-                    self.add(&mut found, (db, name), has_ttl, text(kind) == "string");
+                    self.add(
+                        &mut found,
+                        Key { db, name, has_ttl, kind: ValueKind::of_type(text(kind)) },
+                    );
                 }
             } else {
-                names.iter().for_each(|name| self.add(&mut found, (db, name), true, true));
+                let key = |name| Key { db, name, has_ttl: true, kind: ValueKind::String };
+                names.iter().for_each(|name| self.add(&mut found, key(name)));
             }
             text(next).clone_into(&mut cursor);
             if cursor == "0" || found.has_kept || (found.has_lasting && self.kept.is_none()) {
@@ -167,8 +147,8 @@ pub fn spreading(databases: DatabaseSet, shards: usize) -> String {
 #[must_use]
 pub fn refusal(
     databases: &BTreeMap<u8, Holdings>,
-    shards: usize,
     seed: Option<&Address>,
+    lacking: Failure,
 ) -> Failure {
     let with = |has_lasting| -> DatabaseSet {
         databases
@@ -182,8 +162,8 @@ pub fn refusal(
         lines.extend((!lasting.is_empty()).then(|| unsharding(seed, lasting)));
         lines.extend(with(false).iter().map(|db| splitting(seed, db)));
     }
-    lines.push(format!("{CONSENT}."));
-    Failure::new(spreading(databases.keys().copied().collect(), shards)).advise(lines.join("\n"))
+    lines.push(lacking.advice().to_owned());
+    lacking.advise(lines.join("\n"))
 }
 
 #[cfg(test)]
@@ -202,9 +182,16 @@ mod tests {
             ("allkeys-lru", 0, "session:1", true, true, false),
             ("noeviction", 0, "page", true, true, false),
         ] {
-            let (rules, mut found) = (EvictionRules::new(policy, groups), Holdings::default());
-            rules.add(&mut found, (db, key.as_bytes()), has_ttl, is_string);
-            let failure = refusal(&[(db, found)].into(), 2, Some(&Address::new("a", 1)));
+            let option = |name: &str| match name {
+                "maxmemory-policy" => Some(policy.to_owned()),
+                "key-groups" => Some(groups.to_owned()),
+                _ => None,
+            };
+            let (rules, mut found) = (EvictionRules::of(option), Holdings::default());
+            let kind = if is_string { ValueKind::String } else { ValueKind::Other };
+            rules.add(&mut found, Key { db, name: key.as_bytes(), has_ttl, kind });
+            let failure =
+                refusal(&[(db, found)].into(), Some(&Address::new("a", 1)), Failure::new(""));
             let said = ["every sharded database", "database unshard a:1", "forward-rename"]
                 .map(|phrase| failure.advice().contains(phrase));
             assert_eq!(said, [is_cache, !is_cache, false], "{policy} {db} {key}");

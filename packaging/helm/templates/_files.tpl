@@ -49,7 +49,12 @@ save ""
 maxmemory 70%
 maxmemory-policy volatile-adaptive
 key-groups jobs prefix=bull: keep
+{{- if include "larder.hasShares" . }}
+key-groups sessions prefix=session: prefix=:1:django.contrib.sessions keep=50%
+memcached-evict-items yes
+{{- else }}
 key-groups sessions prefix=session: prefix=:1:django.contrib.sessions keep
+{{- end }}
 {{- if regexMatch `^v?0\.7($|[^0-9])` (toString .Values.image.tag) }}
 cache-tags yes
 {{- end }}
@@ -65,13 +70,31 @@ storage-provider flash /tier
 {{ .Values.nodes.config }}
 {{- end }}
 
-{{/* The options that the cluster is to store, as JSON. A stored key-groups replaces the file's lines, so it must repeat them. */}}
+{{/* Whether the image is of a release before 0.9. */}}
+{{- define "larder.isBefore09" -}}
+{{- if regexMatch `^v?0\.[0-8]($|[^0-9])` (toString .Values.image.tag) }}yes{{ end -}}
+{{- end }}
+
+{{/* Whether the release was installed with 0.9 or later. An earlier one goes on keeping all its sessions and memcached items, and so
+does one that the rendering cannot see, because it may be an earlier one. */}}
+{{- define "larder.hasShares" -}}
+{{- if and (include "larder.seesCluster" .) (not (include "larder.isBefore09" .)) -}}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-nodes" (include "larder.name" .)) -}}
+{{- if contains "django.contrib.sessions keep=50%\nmemcached-evict-items yes" (index .data "larder.conf") }}yes{{ end -}}
+{{- else -}}
+{{- /* Volumes outlast an uninstall. */ -}}
+{{- if not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" (include "larder.name" .))) }}yes{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/* The options that the cluster is to store, as JSON. Before 0.9, a declared key-groups replaces the file's lines, so it must repeat them. */}}
 {{- define "larder.options" -}}
 {{- $options := .Values.options | default dict | deepCopy }}
 {{- with .Values.keyGroups }}
-{{- if hasKey $options "key-groups" }}{{ fail "options.key-groups replaces all groups, so it cannot be combined with keyGroups. Move your own groups to keyGroups." }}{{ end }}
+{{- if hasKey $options "key-groups" }}{{ fail "options.key-groups cannot be combined with keyGroups. Move your own groups to keyGroups." }}{{ end }}
 {{- $groups := list }}
-{{- range regexFindAll `(?mi)^[ \t]*key-groups[ \t].*` (include "larder.conf" $) -1 }}
+{{- range regexFindAll `(?mi)^[ \t]*key-groups[ \t].*` (ternary (include "larder.conf" $) "" (not (empty (include "larder.isBefore09" $)))) -1 }}
 {{- $group := regexReplaceAll `^\s*\S+\s+` . "" | trim | trimAll `"'` }}
 {{- if not $group }}{{ $groups = list }}{{ else if not (hasKey $.Values.keyGroups (regexFind `\S+` $group)) }}{{ $groups = append $groups $group }}{{ end }}
 {{- end }}
@@ -109,21 +132,18 @@ statefulSet: {{ include "larder.name" $ | quote }}
 shards: {{ .Values.shards }}
 replicas: {{ .Values.replicas }}
 noLoss: {{ .Values.noLoss }}
-acceptLoss: {{ or .Values.acceptLoss (not (include "larder.hasVolume" .)) }}
+{{- if and .Values.acceptLoss (kindIs "slice" .Values.acceptLoss) }}
+acceptLoss: {{ ternary (list "memory-only") list (empty (include "larder.hasVolume" .)) | concat .Values.acceptLoss | toJson }}
+{{- else }}
+acceptLoss: {{ or (not (empty .Values.acceptLoss)) (empty (include "larder.hasVolume" .)) }}
+{{- end }}
 {{- if kindIs "slice" .Values.unshardedDatabases }}
 unshardedDatabases: {{ toJson .Values.unshardedDatabases }}
 {{- end }}
-{{- if .Values.allowEviction }}
-allowEviction: true
+{{- range $name := list "allowEviction" "allowOpenAccess" "allowCrossslot" "allowSmallReplica" "removeKeyGroups" }}
+{{- with get $.Values $name }}
+{{ $name }}: {{ toJson . }}
 {{- end }}
-{{- if .Values.allowOpenAccess }}
-allowOpenAccess: true
-{{- end }}
-{{- if .Values.allowCrossslot }}
-allowCrossslot: true
-{{- end }}
-{{- if .Values.allowSmallReplica }}
-allowSmallReplica: true
 {{- end }}
 allowRisk: {{ not .Values.zones.required }}
 {{- with .Values.restoreFrom }}

@@ -34,9 +34,13 @@
 {{- $ranks := list }}
 {{- range list $was $next }}{{ $ranks = get . "maxmemory-policy" | lower | trunc 4 | get $strength | int | append $ranks }}{{ end }}
 {{- $weakens := dict "maxmemory-policy" (gt (first $ranks) (last $ranks)) "key-groups" (and (hasKey $was "key-groups") (not (hasKey $next "key-groups"))) }}
+{{- $_ := and (eq (get $next "keep-sessions-and-jobs" | lower) "no") (ne (get $was "keep-sessions-and-jobs" | lower) "no") | set $weakens "keep-sessions-and-jobs" }}
+{{- $_ := and (eq (get $next "memcached-evict-items" | lower) "yes") (ne (get $was "memcached-evict-items" | lower) "yes") | set $weakens "memcached-evict-items" }}
 {{- range $name, $isWeaker := $weakens }}
-{{- if and $isWeaker (not $.Values.allowEviction) (not (hasKey (default dict $.Values.options) $name)) }}
-{{- fail (printf "The nodes' present %s protects keys that these values would expose to eviction. Keep nodes.config, or set allowEviction." $name) }}
+{{- $subject := printf "%s=%s" $name (get $next $name | lower) }}
+{{- $isNamed := and (kindIs "slice" $.Values.allowEviction) (contains (toJson $subject) (toJson $.Values.allowEviction)) }}
+{{- if and $isWeaker (not $isNamed) (not (hasKey (default dict $.Values.options) $name)) }}
+{{- fail (printf "The nodes' present %s protects keys that these values would expose to eviction. Keep nodes.config, or set allowEviction to [%q]." $name $subject) }}
 {{- end }}
 {{- end }}
 {{- end }}

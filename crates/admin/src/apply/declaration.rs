@@ -1,7 +1,7 @@
 //! What `apply` is to reach, and its file. The file is JSON, because no beginning of a JSON object is valid by itself: a
 //! half-written file cannot pass for a smaller cluster. It must never do I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use crate::definitions::{is_secret_option, main_name};
-use crate::operation::Failure;
+use crate::operation::{Consents, Failure, Harm, MEMORY_ONLY, Named};
 use crate::plan::Shape;
 
 /// Stands for a node's number in a numbered name.
@@ -31,16 +31,13 @@ pub struct Declaration {
     pub shape: Shape,
     /// Accepts a shape that would not survive the loss of a zone.
     pub allows_risk: bool,
-    /// Rebuilds a shard whose nodes have all returned without their files, and accepts that writes become less durable.
-    pub accepts_loss: bool,
-    /// Accepts the eviction of keys that the present options protect.
-    pub allows_eviction: bool,
-    /// Accepts that a password goes, or an option that keeps strangers out.
-    pub allows_open_access: bool,
-    /// Accept a second shard although it would refuse requests that the nodes have seen.
-    pub allows_cross_slot: bool,
-    /// Accepts a new replica that is too small for its primary.
-    pub allows_small_replica: bool,
+    /// The harms that flags accept beside the file.
+    pub consents: Consents,
+    /// The consents of the file, if there is one.
+    pub(super) named_consents: Option<Named>,
+    /// The last change of machines in the profile that the file belongs to.
+    pub profile_revision: Option<String>,
+    pub(super) removed_groups: Vec<String>,
     /// Replaces the outdated pods of the StatefulSet.
     pub restarts_pods: bool,
     pub(super) no_loss: Option<bool>,
@@ -65,16 +62,13 @@ struct File {
     unsharded_databases: Option<Vec<u8>>,
     #[serde(default)]
     allow_risk: bool,
+    accept_loss: Option<Consent>,
+    allow_eviction: Option<Consent>,
+    allow_open_access: Option<Consent>,
+    allow_crossslot: Option<Consent>,
+    allow_small_replica: Option<Consent>,
     #[serde(default)]
-    accept_loss: bool,
-    #[serde(default)]
-    allow_eviction: bool,
-    #[serde(default)]
-    allow_open_access: bool,
-    #[serde(default)]
-    allow_crossslot: bool,
-    #[serde(default)]
-    allow_small_replica: bool,
+    remove_key_groups: Vec<String>,
     /// The chart of 0.7 writes this field, and may run a later image.
     #[serde(default, rename = "keepOptions")]
     _keep_options: IgnoredAny,
@@ -82,6 +76,14 @@ struct File {
     users: Option<BTreeMap<String, User>>,
     restore_from: Option<PathBuf>,
     stateful_set: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "a consent must be a list of what it covers")]
+enum Consent {
+    Named(BTreeSet<String>),
+    /// The form of 0.8, which names nothing.
+    Switch(bool),
 }
 
 #[derive(Deserialize)]
@@ -114,11 +116,10 @@ impl Declaration {
             witnesses: Vec::new(),
             shape,
             allows_risk: false,
-            accepts_loss: false,
-            allows_eviction: false,
-            allows_open_access: false,
-            allows_cross_slot: false,
-            allows_small_replica: false,
+            consents: Consents::default(),
+            named_consents: None,
+            profile_revision: None,
+            removed_groups: Vec::new(),
             restarts_pods: false,
             no_loss: None,
             unsharded: None,
@@ -222,13 +223,24 @@ impl File {
             }
         };
         let rules = |(name, user): (String, User)| user.all_rules(password).map(|it| (name, it));
+        let consents = [
+            (Harm::Loss, self.accept_loss),
+            (Harm::Eviction, self.allow_eviction),
+            (Harm::OpenAccess, self.allow_open_access),
+            (Harm::CrossSlot, self.allow_crossslot),
+            (Harm::SmallReplica, self.allow_small_replica),
+        ];
+        let subjects = |(harm, consent): (Harm, Option<Consent>)| match consent? {
+            Consent::Named(subjects) => Some((harm, subjects)),
+            Consent::Switch(true) if harm == Harm::Loss => {
+                Some((harm, [MEMORY_ONLY.to_owned()].into()))
+            }
+            Consent::Switch(_) => None,
+        };
         Ok(Declaration {
             allows_risk: self.allow_risk,
-            accepts_loss: self.accept_loss,
-            allows_eviction: self.allow_eviction,
-            allows_open_access: self.allow_open_access,
-            allows_cross_slot: self.allow_crossslot,
-            allows_small_replica: self.allow_small_replica,
+            named_consents: Some(consents.into_iter().filter_map(subjects).collect()),
+            removed_groups: self.remove_key_groups,
             no_loss: self.no_loss,
             unsharded: self.unsharded_databases.map(DatabaseSet::from_iter),
             options: self.options.map(|all| all.into_iter().map(option).collect()).transpose()?,

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use larder_base::Slot;
 use larder_cluster::bus::flags;
 use larder_cluster::layout::Address;
+use larder_config::key_groups;
 
 pub use self::declaration::Declaration;
 pub use self::events::Events;
@@ -21,7 +22,7 @@ use self::stateful_set::StatefulSet;
 use crate::backup::Place;
 use crate::operation::declared::{self, NormalForms};
 use crate::operation::{
-    Change, Consents, Failure, Operator, Options, Outcome, Plan, Session, Task, Wish, reshape,
+    Change, Failure, Operator, Options, Outcome, Plan, Session, Task, Wish, reshape,
 };
 use crate::pool::Pool;
 use crate::restore::{Existing, Extent, Wanted, check_files, restore};
@@ -183,6 +184,8 @@ impl Applier {
         start: &Start,
     ) -> Result<Outcome, Failure> {
         session.require_cluster()?;
+        session.options.consents = declaration.consents;
+        session.named_consents.clone_from(&declaration.named_consents);
         if let Some(rollout) = &start.rollout {
             rollout.before_plan(session)?;
         }
@@ -221,7 +224,7 @@ impl Applier {
                     let Some(place) = backup.take() else {
                         let outcome = stop_surplus_pods(session, start, declaration.nodes.len())?;
                         if let Some(rollout) = &start.rollout {
-                            rollout.advance(session, declaration.allows_eviction)?;
+                            rollout.advance(session)?;
                         }
                         return Ok(if pass > 0 && !session.options.dry_run {
                             Outcome::Done
@@ -245,6 +248,12 @@ impl Applier {
         sets_users: bool,
     ) -> Result<Outcome, Failure> {
         let mut changes = Vec::new();
+        if let Some(revision) = &declaration.profile_revision {
+            changes.extend(declared::revision_change(session, revision)?);
+        }
+        let groups = declaration.options.as_ref().and_then(|all| all.get(key_groups::OPTION));
+        let removed = &declaration.removed_groups;
+        changes.extend(declared::group_change(session, groups.map(String::as_str), removed)?);
         if let Some(mut options) = declaration.options.clone() {
             if let Some(rollout) = &start.rollout {
                 rollout.limit_memory(session.survey(), &mut options);
@@ -285,13 +294,6 @@ impl Applier {
             changes: &changes,
             // After its first step, a run waits for its own changes to settle.
             is_watching: self.is_watching && !session.has_begun(),
-        };
-        session.options.allows_cross_slot = declaration.allows_cross_slot;
-        session.options.allows_small_replica = declaration.allows_small_replica;
-        session.options.consents = Consents {
-            eviction: declaration.allows_eviction,
-            loss: declaration.accepts_loss,
-            open_access: declaration.allows_open_access,
         };
         reshape(session, &wish)
     }

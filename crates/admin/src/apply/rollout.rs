@@ -110,11 +110,7 @@ impl Rollout {
     /// a cluster that is not whole may need the plan as its repair.
     pub fn before_plan(&self, session: &mut Session) -> Result<(), Failure> {
         let is_due = self.pods.iter().all(|pod| pod.state == State::Ready && !pod.shrinks);
-        if is_due && unrest(session.survey()).is_none() {
-            self.advance(session, false)
-        } else {
-            Ok(())
-        }
+        if is_due && unrest(session.survey()).is_none() { self.advance(session) } else { Ok(()) }
     }
 
     /// Lowers the declared `maxmemory` until all pods have their smaller size. A node evicts nothing while it loads or replicates,
@@ -135,7 +131,7 @@ impl Rollout {
     }
 
     /// Restarts the next pod if that is safe. It succeeds only once no pod is outdated.
-    pub fn advance(&self, session: &mut Session, allows_eviction: bool) -> Result<(), Failure> {
+    pub fn advance(&self, session: &mut Session) -> Result<(), Failure> {
         // Primaries come last, so that each shard fails over once, and to a pod that is up to date.
         let outdated = self.pods.iter().filter(|pod| pod.is_outdated);
         let Some(next) = outdated.max_by_key(|pod| !owns_slots(session.survey(), pod)) else {
@@ -156,9 +152,7 @@ impl Rollout {
         }
         if let Some(bytes) = self.data_bytes_max.filter(|_| next.shrinks) {
             session.wait_until(|survey| still_evicting(survey, bytes))?;
-            if !allows_eviction {
-                protection::check_restart(session.survey(), bytes)?;
-            }
+            protection::check_restart(session, bytes)?;
             rewrite_aof(session, next)?;
         }
         self.set.evict(&next.name, &next.uid)?;

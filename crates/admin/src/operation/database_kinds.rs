@@ -8,6 +8,7 @@ use larder_cluster::NodeId;
 use larder_cluster::layout::{Databases, Layout};
 
 use super::conditions;
+use super::consent::{Harm, Risk};
 use super::database_usage::list_databases;
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
@@ -19,7 +20,7 @@ use crate::survey::Survey;
 const CLUSTER_CLIENTS: &str = "With several shards, clients with cluster support get ASK in an unsharded database, which many do not \
     follow in transactions, in pipelines or with client-side caching. Let such programs use the forwarding port, without cluster support.";
 
-/// Makes these databases unsharded, or sharded. With `accepts_loss`, a cluster of several shards deletes their keys for that.
+/// Makes these databases unsharded, or sharded. With consent, a cluster of several shards deletes their keys for that.
 ///
 /// # Errors
 /// A member is unfit or unreachable, slots are moving, a database has keys that may not be deleted, or a step fails.
@@ -27,17 +28,18 @@ pub fn set_databases(
     session: &mut Session,
     numbers: DatabaseSet,
     is_unsharded: bool,
-    accepts_loss: bool,
 ) -> Result<Outcome, Failure> {
     session.require_cluster()?;
     session.lock()?;
     let mut wanted = session.layout().unsharded();
     numbers.iter().for_each(|db| wanted.set(db, is_unsharded));
     let change = KindChange::towards(session.layout(), wanted, numbers);
-    if !accepts_loss {
-        change.require_empty(session.survey())?;
+    if let Err(refusal) = change.require_empty(session.survey()) {
+        let risk = Risk::new(Harm::Loss, format!("databases={numbers}"), refusal.problem.clone());
+        // The refusal names this command with its flag, as it does for `apply`.
+        session.require_consent([risk]).map_err(|_| refusal)?;
     }
-    let plan = change.plan(session, accepts_loss)?;
+    let plan = change.plan(session, session.options.consents.has(Harm::Loss))?;
     session.execute(&plan)
 }
 

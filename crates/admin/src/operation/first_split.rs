@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 
 use larder_base::DatabaseSet;
-use larder_config::key_groups;
 
+use super::consent::{Harm, Risk};
 use super::database_usage::{Database, Request, list_databases};
 use super::failure::Failure;
 use super::session::Session;
 use super::settings::Change;
 use crate::backup::{age, counted};
-use crate::database_advice::{
-    self, CONSENT, CROSS_SLOT_WARNING, EvictionRules, Holdings, SPLIT_OPTION,
-};
+use crate::database_advice::{self, CROSS_SLOT_WARNING, Holdings, SPLIT_OPTION};
+use crate::eviction_rules::EvictionRules;
 use crate::info::Info;
 use crate::memory::mib;
 use crate::plan::Draft;
@@ -69,13 +68,20 @@ pub(super) fn check(
         }
     }
     lines.push(observation(session));
-    if !broken.all.is_empty() && !session.options.allows_cross_slot {
+    if !broken.all.is_empty() {
         let problem = format!(
             "A second shard would answer CROSSSLOT to requests that the nodes have seen.\n  - {}",
             lines.join("\n  - ")
         );
-        let holdings = holdings(session, broken.all, changes)?;
-        return Err(Failure::new(problem).advise(proposal(session, &databases, &broken, &holdings)));
+        let subject = format!("shards={}", draft.layout.owners().count());
+        if let Err(refusal) =
+            session.require_consent([Risk::new(Harm::CrossSlot, subject, problem)])
+        {
+            let holdings = holdings(session, broken.all, changes)?;
+            let cure = proposal(session, &databases, &broken, &holdings);
+            let advice = format!("{cure}\n{}", refusal.advice());
+            return Err(refusal.advise(advice));
+        }
     }
     let unsharded = draft.layout.unsharded();
     lines.extend((!unsharded.is_empty()).then(|| gain(&databases, unsharded)));
@@ -142,7 +148,6 @@ fn proposal(
     let mut lines = unsharding(session, databases, whole, with(|it| it.has_kept));
     let caches = broken.all.iter().filter(|db| !whole.contains(*db));
     lines.extend(caches.map(|db| database_advice::splitting(session.seed(), db)));
-    lines.push(format!("{CONSENT}, or set allowCrossslot in the file or the chart."));
     lines.join("\n")
 }
 
@@ -155,11 +160,10 @@ fn holdings(
     let Some(primary) = session.layout().owners().next().cloned() else {
         return Ok(BTreeMap::new());
     };
-    let mut value = |name| match declared(changes, name) {
-        Some(value) => Ok(value.unwrap_or_default().to_owned()),
-        None => session.option(primary.id, name).map(Option::unwrap_or_default),
-    };
-    let rules = EvictionRules::new(&value("maxmemory-policy")?, &value(key_groups::OPTION)?);
+    let rules = EvictionRules::of(|name| match declared(changes, name) {
+        Some(value) => value.map(str::to_owned),
+        None => session.option(primary.id, name).ok().flatten(),
+    });
     let connection = session.pool.connection(&primary.address)?;
     let scan = |db: u8| Ok((db, rules.scan(connection, (db.into(), db), &|_| true)?));
     databases.iter().map(scan).collect()

@@ -5,6 +5,7 @@ use larder_cluster::NodeId;
 use larder_cluster::layout::{Layout, Node};
 use larder_cluster::roster::KEEPERS_MIN;
 
+use super::consent::{Harm, Risk};
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
 use super::settings::{Change, joining, plan_changes};
@@ -210,45 +211,46 @@ pub(super) fn require_majority(layout: &Layout) -> Result<(), Failure> {
     })
 }
 
-/// `fix` for a cluster with keepers, which has no open slots and none without an owner. With `accepts_loss`, a shard whose
-/// members are gone goes on with the data of its most advanced node.
-pub(super) fn revive_shards(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failure> {
-    let (survey, layout) = (session.survey(), session.layout());
-    require_majority(layout)?;
-    let mut plan = Plan::default();
-    for owner in layout.owners() {
-        let is_silent = survey.info(owner.id).is_none();
-        let name = layout.name(owner.id);
-        let Some(best) = most_advanced(survey, owner) else {
-            return Err(Failure::new(format!("No node of the shard of {name} answers.")).advise(format!(
-                "Start one. If all are gone for good, let an empty node join, send it CLUSTER REPLICATE {}, and run the \
-                 command again.",
-                owner.id
-            )));
-        };
-        if !layout.is_no_loss && is_silent {
-            let (seed, heir) = (session.seed(), &best.address);
-            return Err(Failure::new(format!("Primary {name} does not answer.")).advise(format!(
-                "Start it, or promote its replica with `larder cluster failover {seed} {heir} --force`."
-            )));
-        }
-        if layout.lacks_members(owner.id) {
-            if !accepts_loss {
-                return Err(Failure::new(layout.shard_down(owner.id)));
-            }
-            joining::require_settings(session, best.id)?;
-            plan.warnings.push(format!(
-                "Acknowledged writes that {} lacks are lost for good.",
-                best.address
-            ));
-            plan.tasks.push(accept_loss(layout, best.id));
-        }
+/// `fix` for a cluster with keepers, which has no open slots and none without an owner. With consent, a shard in no-loss mode that
+/// does not come back by itself goes on with the data of its most advanced node.
+pub(super) fn revive_shards(session: &mut Session) -> Result<Outcome, Failure> {
+    let is_hopeless = |layout: &Layout| layout.owners().any(|owner| layout.lacks_members(owner.id));
+    if !session.options.dry_run && !is_hopeless(session.layout()) {
+        // An election or a comparison of copies may be under way, and that loses nothing.
+        session.wait_at_most(steps::SETTLE, conditions::serving);
     }
-    let outcome = session.execute(&plan)?;
-    if outcome == Outcome::Done {
-        session.wait_until(conditions::serving)?;
+    let (survey, layout) = (session.survey().clone(), session.layout().clone());
+    require_majority(&layout)?;
+    let (mut plan, mut risks) = (Plan::default(), Vec::new());
+    for owner in layout.owners().filter(|_| layout.is_no_loss) {
+        let is_loading =
+            |node: &Node| survey.info(node.id).is_some_and(|it| it.text("loading") == "1");
+        // A member that has restarted waits for any with more data, which may be gone for good.
+        let mut shard = layout.replicas_of(owner.id).chain([owner]);
+        let waits_in_vain = !owner.health.is_working()
+            && !layout.replicas_of(owner.id).chain([owner]).any(is_loading)
+            && shard.any(|node| survey.info(node.id).is_none());
+        let best = most_advanced(&survey, owner)
+            .filter(|_| layout.lacks_members(owner.id) || waits_in_vain);
+        let Some(best) = best else { continue };
+        joining::require_settings(session, best.id)?;
+        let problem = format!(
+            "{} Acknowledged writes that {} lacks are lost for good.",
+            layout.shard_state(owner.id),
+            best.address
+        );
+        risks.push(
+            Risk::of_all(Harm::Loss, Vec::new(), problem).unless("Start a node that has them."),
+        );
+        plan.tasks.push(accept_loss(&layout, best.id));
     }
-    Ok(outcome)
+    plan.warnings = session.require_consent(risks)?;
+    match (session.execute(&plan)?, conditions::serving(&survey)) {
+        (Outcome::Done, _) => session.wait_until(conditions::serving).map(|()| Outcome::Done),
+        (Outcome::NothingToDo, Some(problem)) => Err(Failure::new(problem)
+            .advise("No repair applies while its nodes load or compare their data. Wait for that; their logs show the progress.")),
+        (outcome, _) => Ok(outcome),
+    }
 }
 
 /// The node of a shard that answers and has the most data.

@@ -1,15 +1,14 @@
-//! Rebuilds the shards whose nodes have all returned without their files, and rescues a cache whose keepers have. It must never
+//! Rebuilds the shards whose nodes have all returned without their files. It must never
 //! take a node for lost because it is silent.
-
-use std::time::Duration;
 
 use larder_cluster::NodeId;
 use larder_cluster::layout::Node;
 
+use super::consent::{Harm, Risk};
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
 use super::settings::joining;
-use super::{conditions, keepers, repair, steps};
+use super::{conditions, keepers, steps};
 use crate::info::Info;
 use crate::plan::Step;
 use crate::survey::Survey;
@@ -29,6 +28,11 @@ pub(super) fn find(survey: &Survey, declared: &[NodeId]) -> Vec<NodeId> {
 
 fn is_empty(survey: &Survey, node: &Node) -> bool {
     survey.info(node.id).is_some_and(|info| Info::keys(info) == 0 && info.text("loading") != "1")
+}
+
+/// Whether a node holds no data that its shard could go on with.
+pub(super) fn has_no_copy(survey: &Survey, node: &Node) -> bool {
+    survey.info(node.id).is_none() || (node.has_never_synced && is_empty(survey, node))
 }
 
 /// Whether a declared node answers in the place of `old`. A host name counts before the address, which containers swap.
@@ -58,69 +62,50 @@ pub(super) fn have_keepers_lost_folders(survey: &Survey, declared: &[NodeId]) ->
         && !survey.layout.nodes.iter().any(has_aof)
 }
 
-/// Overrides such keepers. No node can prove that a former process has ended, so this first waits until any lease that those processes
-/// may hold or have granted is over, and until they would have been heard.
-pub(super) fn rescue(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failure> {
-    /// The longest grant is one node timeout.
-    const SILENT_TIMEOUTS: u32 = 3;
-    if !accepts_loss {
-        return Err(Failure::new("Most keepers have returned without their files.").advise(
-            "To go on with the data that the other nodes have, add --accept-loss, or acceptLoss in the file.",
-        ));
-    }
-    let mut timeout_ms = 0;
+/// The subject of the standing consent by which a cache without persistence heals after any loss.
+pub const MEMORY_ONLY: &str = "memory-only";
+
+/// Refuses to give up the data of these nodes without consent. `what` names them as subjects.
+pub(super) fn require_consent(
+    session: &mut Session,
+    (what, ids): (&str, &[NodeId]),
+    problem: String,
+    cure: &str,
+) -> Result<(), Failure> {
+    let mut has_persistence = false;
     for id in session.survey().answering().iter().map(|node| node.id).collect::<Vec<_>>() {
-        let own = session.option(id, "cluster-node-timeout")?.and_then(|it| it.parse().ok());
-        timeout_ms = timeout_ms.max(own.unwrap_or(0));
+        has_persistence |= session
+            .survey()
+            .info(id)
+            .is_some_and(|it| it.text("aof_enabled") == "1")
+            || session.option(id, "save").ok().flatten().is_none_or(|points| !points.is_empty());
     }
-    let (before, silence) =
-        (last_answers(session.survey()), Duration::from_millis(timeout_ms) * SILENT_TIMEOUTS);
-    if !session.options.dry_run {
-        session.operator.note(&format!(
-            "Most keepers have returned without their files. Waiting {} s to be sure that their former processes are gone.",
-            silence.as_secs()
-        ));
-        std::thread::sleep(silence);
-        session.refresh()?;
-        if last_answers(session.survey()) != before {
-            return Err(Failure::passing("A keeper that seemed to be gone has been heard again."));
-        }
+    let standing = Risk::new(Harm::Loss, MEMORY_ONLY, "");
+    if !has_persistence && session.require_consent([standing]).is_ok() {
+        return Ok(());
     }
-    repair::fix(session, true)
+    let subjects = ids.iter().map(|id| format!("{what}={:.8}", id.as_str())).collect();
+    session.require_consent([Risk::of_all(Harm::Loss, subjects, problem).unless(cure)]).map(drop)
 }
 
-/// When each node that answers has last had an answer from each keeper that does not.
-fn last_answers(survey: &Survey) -> Vec<(NodeId, NodeId, i64)> {
-    let silent =
-        survey.layout.nodes.iter().filter(|it| it.is_keeper && survey.info(it.id).is_none());
-    let answers = silent.flat_map(|keeper| {
-        let views =
-            survey.states.iter().filter_map(|(id, state)| Some((*id, state.line(keeper.id)?)));
-        views.map(|(id, line)| (keeper.id, id, line.pong_received))
-    });
-    answers.filter(|(.., moment)| *moment > 0).collect()
-}
-
-/// Lets an empty node take over each lost shard. `new` are the declared nodes that are no members yet.
+/// Lets an empty node take over each `lost` shard. `new` are the declared nodes that are no members yet.
 pub(super) fn rebuild(
     session: &mut Session,
+    lost: &[NodeId],
     declared: &[NodeId],
     new: &[NodeId],
-    accepts_loss: bool,
 ) -> Result<Outcome, Failure> {
-    let names = session.layout().names(&find(session.survey(), declared));
-    let failure = Failure::new(format!("All nodes of the shard of {names} have lost their files."));
-    let fix =
-        format!("Give its keys up with `larder cluster fix {} --accept-loss`.", session.seed());
+    let names = session.layout().names(lost);
+    let problem = format!(
+        "All nodes of the shard of {names} have lost their files or do not answer, so its keys would be given up."
+    );
+    let (failure, seed) = (Failure::new(problem.clone()), session.seed().clone());
     if !session.layout().has_keepers() {
-        return Err(failure.advise(fix));
+        return Err(failure
+            .advise(format!("Give its keys up with `larder cluster fix {seed} --accept-loss`.")));
     }
     keepers::require_majority(session.layout())?;
-    if !accepts_loss {
-        return Err(failure.advise(
-            "Start one of them with its files. To go on without that shard's keys, add --accept-loss, or acceptLoss in the file.",
-        ));
-    }
+    require_consent(session, ("shard", lost), problem, "Start one of them with its files.")?;
     session.lock()?;
     let joining = joining::prepare(session, new)?;
     let (survey, layout) = (session.survey(), session.layout());
@@ -131,10 +116,17 @@ pub(super) fn rebuild(
         layout.nodes.iter().filter(|node| declared.contains(&node.id) && is_empty(survey, node));
     let mut idle =
         empty.clone().filter(|node| node.is_primary() && node.slots.is_empty() && !node.is_witness);
-    for owner in find(survey, declared) {
+    for owner in lost.iter().copied() {
+        if !layout.owners().any(|node| node.id == owner) || survey.info(owner).is_some() {
+            return Err(Failure::passing("The cluster has changed while it was inspected."));
+        }
         let heir = empty.clone().find(|node| node.primary() == Some(owner)).or_else(|| idle.next());
         let heir =
-            heir.ok_or_else(|| failure.clone().advise("Declare an empty node to take its place."))?;
+            heir.ok_or_else(|| {
+            failure.clone().advise(format!(
+                "An empty node must take its place. Start one, and run `larder cluster fix {seed} --accept-loss --with NODE`, or declare it for `apply`."
+            ))
+        })?;
         let (name, id, address) = (layout.name(owner), heir.id, heir.address.clone());
         plan.warnings.push(format!("The keys of the shard of {name} are lost for good."));
         plan.tasks.push(Task::new(

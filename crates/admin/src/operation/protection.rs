@@ -4,25 +4,23 @@
 use larder_cluster::layout::Layout;
 use larder_cluster::{NodeId, SlotSet};
 
+use super::consent::{Harm, Risk};
 use super::exposure::exposed;
 use super::failure::Failure;
 use super::measure;
 use super::room::{assume_maxstorage, limit_in_bytes};
 use super::session::Session;
-use super::settings::{Change, options_after};
+use super::settings::{Change, eviction_subjects, options_after};
+use crate::eviction_rules::{OPTIONS, POLICY};
 use crate::info::Evicts;
 use crate::kept::keeps_less;
 use crate::memory::{Amount, Room, mib};
-use crate::survey::Survey;
 
-const POLICY: &str = "maxmemory-policy";
 const GROUPS: &str = "key-groups";
-const CONSENT: &str =
-    "To accept the loss, add --allow-eviction, or set allowEviction in the file or the chart.";
 
 /// Whether a change may alter which keys are protected.
 pub(super) fn depends_on(change: &Change) -> bool {
-    matches!(change, Change::SetOption { name, .. } | Change::UnsetOption { name } if name == POLICY || name == GROUPS)
+    matches!(change, Change::SetOption { name, .. } | Change::UnsetOption { name } if OPTIONS.contains(&name.as_str()))
 }
 
 /// Refuses changes under which a node of the layout `after` is full, and may evict keys that are protected now. Replicas count
@@ -47,8 +45,15 @@ pub(super) fn check(
     let problem = format!(
         "About {at_stake} keys are at stake: the present {POLICY} or {GROUPS} protects them, but as declared they would be on full nodes that may evict them."
     );
-    Err(Failure::new(problem)
-        .advise(format!("Declare more room, or the present options, which `larder cluster config get` shows. {CONSENT}")))
+    let seed = session.survey().seed;
+    let options = options_after(session, seed, changes)?;
+    let mut subjects = eviction_subjects(session, seed, &options)?;
+    subjects.extend(subjects.is_empty().then(|| format!("shards={}", after.owners().count())));
+    let cure =
+        "Declare more room, or the present options, which `larder cluster config get` shows.";
+    session
+        .require_consent([Risk::of_all(Harm::Eviction, subjects, problem).unless(cure)])
+        .map(drop)
 }
 
 fn at_stake_on(
@@ -107,7 +112,8 @@ fn weight(session: &mut Session, slots: &SlotSet) -> Result<usize, Failure> {
 }
 
 /// Refuses to restart nodes with protected keys in containers that are too small to load their data.
-pub fn check_restart(survey: &Survey, data_bytes_max: u64) -> Result<(), Failure> {
+pub fn check_restart(session: &Session, data_bytes_max: u64) -> Result<(), Failure> {
+    let survey = session.survey();
     let infos = survey.layout.owners().filter_map(|it| survey.info(it.id));
     let too_large = infos.filter(|it| it.counted_memory() > data_bytes_max);
     let keys: u64 = too_large.map(|it| exposed(it, Evicts::AnyKey, true)).sum();
@@ -118,7 +124,7 @@ pub fn check_restart(survey: &Survey, data_bytes_max: u64) -> Result<(), Failure
         "About {keys} protected keys are at stake: their nodes hold more than the {} that a new pod has for data.",
         mib(data_bytes_max)
     );
-    Err(Failure::new(problem).advise(format!(
-        "Keep the pods' memory, add shards, or declare a maxmemory below that size. {CONSENT}"
-    )))
+    let risk = Risk::new(Harm::Eviction, format!("pod-data={}mb", data_bytes_max >> 20), problem);
+    let cure = "Keep the pods' memory, add shards, or declare a maxmemory below that size.";
+    session.require_consent([risk.unless(cure)]).map(drop)
 }

@@ -8,14 +8,14 @@ use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Domain, Layout, Node};
 use larder_cluster::roster::KEEPERS_MIN;
 
-use super::consent::Harm;
+use super::consent::{Harm, Risk};
 use super::database_kinds::KindChange;
 use super::failure::{Failure, Remedy};
 use super::session::{Outcome, Plan, Session, Task};
 use super::settings::joining::{self, NodeLogin};
 use super::settings::{Change, declared};
 use super::{
-    conditions, first_split, keepers, lost_shards, membership, protection, resizing, room,
+    conditions, first_split, keepers, lost_shards, membership, protection, resizing, revival, room,
     small_replicas, steps, weighing,
 };
 use crate::info::Info;
@@ -84,10 +84,11 @@ pub fn reshape(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failur
         session.refresh()?;
     }
     if !is_new && lost_shards::have_keepers_lost_folders(session.survey(), &ids) {
-        return lost_shards::rescue(session, session.options.consents.loss);
+        return revival::rescue(session);
     }
-    if !is_new && !lost_shards::find(session.survey(), &ids).is_empty() {
-        return lost_shards::rebuild(session, &ids, &new, session.options.consents.loss);
+    let lost = lost_shards::find(session.survey(), &ids);
+    if !is_new && !lost.is_empty() {
+        return lost_shards::rebuild(session, &lost, &ids, &new);
     }
     if !is_new
         && wish.is_watching
@@ -188,7 +189,7 @@ fn postpone(session: &mut Session, wish: &Wish<'_>, cause: Failure) -> Result<Ou
         session.dismiss_guests();
         let (mut changes, _) = declared::split_off_lower_limits(session, wish.changes)?;
         // Otherwise the postponed plan would find no protection left to respect.
-        let allows_eviction = session.options.consents.eviction;
+        let allows_eviction = session.options.consents.has(Harm::Eviction);
         changes.retain(|change| allows_eviction || !protection::depends_on(change));
         changes.retain(|change| declared::is_consented(session, change));
         if !changes.is_empty() {
@@ -267,7 +268,7 @@ pub fn unrest(survey: &Survey) -> Option<String> {
 
 /// Refuses a wish that costs protected keys, either while the slots are still in place or in the layout `after`.
 fn check_protection(session: &mut Session, wish: &Wish<'_>, after: &Layout) -> Result<(), Failure> {
-    if session.options.consents.eviction {
+    if session.options.consents.has(Harm::Eviction) {
         return Ok(());
     }
     protection::check(session, wish.changes, after, wish.data_bytes_max)?;
@@ -394,8 +395,8 @@ fn plan_modes(
         keepers::require_enough_nodes(wish.nodes.len(), advice)?;
     } else {
         let sentence = "No-loss mode is switched off, so a failover may lose acknowledged writes. To prevent that, declare noLoss.";
-        let ended = layout.is_no_loss.then(|| (Harm::Loss, sentence.to_owned()));
-        session.options.consents.require(ended.into_iter().collect())?;
+        let ended = layout.is_no_loss.then(|| Risk::new(Harm::Loss, "noLoss=false", sentence));
+        session.require_consent(ended)?;
         keepers::extend(&mut off, &layout, layout.has_keepers(), false);
         layout.is_no_loss = false;
     }

@@ -11,6 +11,7 @@ use larder_cluster::layout::{Address, Health, Layout, Node};
 use larder_protocol::response::Value;
 use larder_remote::Error;
 
+use super::consent::{Consents, Harm, Named, Risk};
 use super::failure::Failure;
 use super::{conditions, lock, window};
 use crate::info::Info;
@@ -37,6 +38,23 @@ pub trait Operator {
     fn note(&mut self, text: &str);
 }
 
+/// The operator of a part of a plan that has been shown and confirmed as a whole.
+pub struct Confirmed;
+
+impl Operator for Confirmed {
+    fn show_plan(&mut self, _: &[&str], _: &[String]) {}
+
+    fn confirm(&mut self, _: &str) -> bool {
+        true
+    }
+
+    fn begin_step(&mut self, _: usize, _: usize, _: &str) {}
+
+    fn progress(&mut self, _: &str) {}
+
+    fn note(&mut self, _: &str) {}
+}
+
 /// How a command runs.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
@@ -46,12 +64,8 @@ pub struct Options {
     pub timeout: Duration,
     /// Move slots key by key even where whole slots could move.
     pub key_by_key: bool,
-    /// Add a second shard even if it would refuse requests that the nodes have seen.
-    pub allows_cross_slot: bool,
-    /// Give a shard a replica even if it is too small for its primary.
-    pub allows_small_replica: bool,
-    /// The protections that a change of users, options or modes may end.
-    pub consents: super::consent::Consents,
+    /// The harms that the command's flags accept.
+    pub consents: Consents,
     /// Store changed users and options in the cluster's settings, or else in the nodes' configuration and ACL files.
     pub saves_files: bool,
 }
@@ -92,6 +106,8 @@ pub struct Session {
     pub operator: Box<dyn Operator>,
     /// How the command runs.
     pub options: Options,
+    /// The consents of the cluster file, if the command has one.
+    pub(crate) named_consents: Option<Named>,
     /// Nodes on their way out. No step waits for them to agree or to sync.
     pub(super) leaving: Vec<NodeId>,
     /// The options that new nodes will take over from the cluster's settings. Plans are checked against these.
@@ -119,6 +135,15 @@ impl<'a> Task<'a> {
         Task { text: text.into(), action: Box::new(action) }
     }
 
+    /// The same step with something that must come before its first change.
+    pub(crate) fn after(
+        self,
+        first: impl Fn(&mut Session) -> Result<(), Failure> + 'a,
+    ) -> Task<'a> {
+        let Task { text, action } = self;
+        Task::new(text, move |session| first(session).and_then(|()| action(session)))
+    }
+
     /// Takes the step, also as a part of another.
     pub(super) fn run(&self, session: &mut Session) -> Result<(), Failure> {
         (self.action)(session)
@@ -141,6 +166,7 @@ impl Session {
             pool,
             operator,
             options,
+            named_consents: None,
             leaving: Vec::new(),
             inherited: BTreeMap::new(),
             must_mark_resize: false,
@@ -261,6 +287,35 @@ impl Session {
             let version = self.survey.info(node.id).map_or("", |it| it.text("larder_version"));
             window::require(&node.address, version)
         })
+    }
+
+    /// Records whether a flag accepts a harm.
+    pub fn accept(&mut self, harm: Harm, is_given: bool) {
+        self.options.consents = self.options.consents.with(harm, is_given);
+    }
+
+    /// Returns the problems of a plan's risks as warnings.
+    ///
+    /// # Errors
+    /// The operator has not agreed to one of them.
+    pub fn require_consent(
+        &self,
+        risks: impl IntoIterator<Item = Risk>,
+    ) -> Result<Vec<String>, Failure> {
+        self.options.consents.require(self.named_consents.as_ref(), risks)
+    }
+
+    /// Runs a part of a command whose purpose implies further consents.
+    pub(crate) fn with_consents<R>(
+        &mut self,
+        more: Consents,
+        part: impl FnOnce(&mut Session) -> R,
+    ) -> R {
+        let given = self.options.consents;
+        self.options.consents = given.and(more);
+        let result = part(self);
+        self.options.consents = given;
+        result
     }
 
     /// Shows the plan, asks, and runs it.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Layout, Memory, Node};
 
+use super::consent::{Harm, Risk};
 use super::failure::Failure;
 use super::room::{assume_maxstorage, limit_in_bytes};
 use super::session::Session;
@@ -99,13 +100,11 @@ fn room(memory: &Memory) -> String {
 
 /// Refuses a plan that adds a replica which stays too small for its primary's limit, or which cannot hold what its primary has now.
 pub(super) fn require_consent(session: &Session, draft: &Draft) -> Result<(), Failure> {
-    if session.options.allows_small_replica {
-        return Ok(());
-    }
-    refusal(session.layout(), draft).map_or(Ok(()), Err)
+    session.require_consent(risk(session.layout(), draft)).map(drop)
 }
 
-fn refusal(before: &Layout, draft: &Draft) -> Option<Failure> {
+fn risk(before: &Layout, draft: &Draft) -> Option<Risk> {
+    let mut subjects = Vec::new();
     let (mut lines, mut fitting, mut stays_small) = (Vec::new(), u64::MAX, false);
     let mut excess: BTreeMap<NodeId, u64> = BTreeMap::new();
     for pair in pairs(before, draft).iter().filter(|pair| !pair.is_promoted) {
@@ -122,6 +121,7 @@ fn refusal(before: &Layout, draft: &Draft) -> Option<Failure> {
             None => continue,
         };
         let name = before.name(pair.replica);
+        subjects.push(format!("replica={name}"));
         lines.push(format!("{name} has room for {}, but its primary {needed}.", room(&pair.own)));
         fitting = fitting.min(pair.own.room().unwrap_or(u64::MAX) - pair.own.disk);
     }
@@ -142,9 +142,9 @@ fn refusal(before: &Layout, draft: &Draft) -> Option<Failure> {
             "Use larger machines",
         ),
     };
-    Some(Failure::new(format!("{problem}\n  - {}", lines.join("\n  - "))).advise(format!(
-        "{cure}, or first set maxmemory to {}mb on all nodes with `larder cluster config set`, which evicts what does not fit. To go on \
-         as it is, add --allow-small-replica, or set allowSmallReplica in the file or the chart.",
+    let problem = format!("{problem}\n  - {}", lines.join("\n  - "));
+    Some(Risk::of_all(Harm::SmallReplica, subjects, problem).unless(format!(
+        "{cure}, or first set maxmemory to {}mb on all nodes with `larder cluster config set`, which evicts what does not fit.",
         fitting >> 20
     )))
 }
@@ -242,7 +242,7 @@ mod tests {
         let before = machines(&[(80, 53), (30, 0), (30, 0)]);
         let mut draft = replicating(&before, 1, 0);
         draft.push(Step::Replicate { node: id(2), primary: id(0) });
-        let said = |draft: &Draft| format!("{:?}", refusal(&before, draft).unwrap());
+        let said = |draft: &Draft| format!("{:?}", risk(&before, draft).unwrap());
         assert!(said(&draft).contains("machines of one size"));
         draft.push(Step::FailOver(id(1), FailoverMode::Coordinated));
         draft.push(Step::Forget(vec![id(0)]));

@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use larder_admin::apply::{Applier, Declaration, Events, Start, locate};
-use larder_admin::operation::{Failure, Outcome, Remedy, Session};
+use larder_admin::operation::{Consents, Failure, Harm, Outcome, Remedy, Session};
 use larder_admin::plan::Shape;
 use larder_admin::{Access, Address, Pool};
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -17,7 +17,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use super::console::{self, Conduct};
 use crate::login::Login;
 use crate::password_file;
-use crate::profile::{DECLARATION_FILE, OPERATOR};
+use crate::profile::{DECLARATION_FILE, OPERATOR, Profile};
 
 pub const NO_NODES: &str =
     "Name the nodes with --shards and --replicas, or give --file or --profile.";
@@ -125,11 +125,20 @@ impl Arguments {
             (None, None) => unreachable!("clap demands a file or a shape"),
         };
         declaration.allows_risk |= self.allow_risk;
-        declaration.accepts_loss |= self.accept_loss;
-        declaration.allows_eviction |= self.allow_eviction;
-        declaration.allows_open_access |= self.allow_open_access;
-        declaration.allows_cross_slot |= self.allow_crossslot;
-        declaration.allows_small_replica |= self.allow_small_replica;
+        declaration.consents = Consents::default()
+            .with(Harm::Loss, self.accept_loss)
+            .with(Harm::Eviction, self.allow_eviction)
+            .with(Harm::OpenAccess, self.allow_open_access)
+            .with(Harm::CrossSlot, self.allow_crossslot)
+            .with(Harm::SmallReplica, self.allow_small_replica);
+        // The file of a profile may also be named with --file.
+        let folder = self
+            .file
+            .as_ref()
+            .filter(|it| it.ends_with(DECLARATION_FILE))
+            .and_then(|it| it.parent());
+        let profile = folder.map(Profile::open).transpose().map_err(Failure::new)?.flatten();
+        declaration.profile_revision = profile.map(|it| it.state.revision);
         declaration.restarts_pods = self.restart_pods;
         Ok(declaration)
     }

@@ -78,8 +78,6 @@ impl Conduct {
             dry_run: self.dry_run,
             timeout,
             key_by_key: false,
-            allows_cross_slot: false,
-            allows_small_replica: false,
             consents: larder_admin::operation::Consents::default(),
             saves_files: true,
         };

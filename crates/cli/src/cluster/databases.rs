@@ -51,7 +51,8 @@ impl Change {
     fn run(&self, access: Access, is_unsharded: bool) -> Result<(), String> {
         let numbers = self.numbers.iter().copied().collect();
         self.target.conduct.run(access, &self.target.address, |session| {
-            operation::set_databases(session, numbers, is_unsharded, self.accept_loss)
+            session.accept(operation::Harm::Loss, self.accept_loss);
+            operation::set_databases(session, numbers, is_unsharded)
         })
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use larder_admin::operation::{
-    self, Change, Consents, Failure, Listed, Outcome, Rotation, Session,
+    self, Change, Consents, Failure, Harm, Listed, Outcome, Rotation, Session,
 };
 use larder_admin::{Access, Address, Pool, is_secret_option};
 
@@ -261,11 +261,10 @@ impl Terms {
     ) -> Result<(), String> {
         target.conduct.run_with(pool, &target.address, |session| {
             session.options.saves_files = !self.saving.no_save;
-            session.options.consents = Consents {
-                eviction: self.allow_eviction,
-                loss: self.accept_loss,
-                open_access: self.allow_open_access,
-            };
+            session.options.consents = Consents::default()
+                .with(Harm::Eviction, self.allow_eviction)
+                .with(Harm::Loss, self.accept_loss)
+                .with(Harm::OpenAccess, self.allow_open_access);
             command(session)
         })
     }

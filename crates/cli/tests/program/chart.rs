@@ -32,11 +32,14 @@ fn form(kind: Kind) -> Option<(String, &'static str)> {
             (list("[^ =]+( +max-(connections|rate)=[0-9]+)+"), "'shop max-rate=5000'")
         }
         Kind::KeyGroups => {
+            let keep = "keep(=[1-9][0-9]?%)?";
             let keys =
-                r#"(prefix=([^ *"'%]|%[0-9a-f]{2})+|db=0*(25[0-5]|2[0-4][0-9]|1?[0-9]{1,2}))"#;
+                r#"(prefix=[*]?([^ *"'%]|%[0-9a-f]{2})+|db=0*(25[0-5]|2[0-4][0-9]|1?[0-9]{1,2}))"#;
             (
-                list(&format!("[-_.a-z0-9]+(( +keep)*( +{keys}( +keep)*)+|( +{keys})+ +evict)")),
-                "'jobs prefix=bull: db=0 keep', without wildcards or quotes, and not with both keep and evict",
+                list(&format!(
+                    "[-_.a-z0-9]+(( +{keep})*( +{keys}( +{keep})*)+|( +{keys})+ +evict)"
+                )),
+                "'jobs prefix=bull: db=0 keep', without quotes or a * within a prefix, and not with both keep and evict",
             )
         }
         Kind::OutputLimits => (

@@ -6,15 +6,16 @@ use std::collections::BTreeMap;
 use larder_base::number::parse_memory;
 use larder_base::release::Release;
 use larder_cluster::layout::{Address, Node};
+use larder_config::key_groups::{self, KeyGroups};
 use larder_config::user_limits::UserLimits;
 
 use super::change::{self, Change};
 use super::held::{Held, users_of_files};
 use super::{
-    DEFAULT_USER, answering, by_node, describe, lock, options_after, plan_consented,
+    DEFAULT_USER, answering, by_node, describe, lock, options_after, plan_changes,
     require_cluster_wide, side_effects, stored, trial,
 };
-use crate::definitions::{comparable_rules, is_secret_option};
+use crate::definitions::{PROFILE_REVISION, comparable_rules, is_secret_option};
 use crate::operation::failure::Failure;
 use crate::operation::room;
 use crate::operation::session::{Outcome, Session, Task};
@@ -34,13 +35,82 @@ pub fn holds_users(session: &mut Session) -> Result<bool, Failure> {
     Ok(!Held::read(session)?.users.is_empty())
 }
 
-/// The changes after which the settings hold exactly these options, apart from the nodes' logins.
+/// The change that adds the `declared` key groups to the present ones, and takes the `removed` ones out.
+pub fn group_change(
+    session: &mut Session,
+    declared: Option<&str>,
+    removed: &[String],
+) -> Result<Option<Change>, Failure> {
+    if declared.is_none() && removed.is_empty() {
+        return Ok(None);
+    }
+    let wrong = |reason| {
+        Failure::new(format!(
+            "The declared key groups cannot be added to the present ones: {reason}."
+        ))
+        .advise(
+            "Correct them. To replace a group by one of another name, list it in removeKeyGroups.",
+        )
+    };
+    let declared = KeyGroups::parse(declared.unwrap_or_default()).map_err(wrong)?;
+    if let Some(name) = removed.iter().find(|name| declared.has(name)) {
+        return Err(wrong(format!("the group '{name}' is both declared and removed")));
+    }
+    let held = Held::read(session)?.options.remove(key_groups::OPTION);
+    let present = match &held {
+        Some(text) => text.clone(),
+        None => session.option(session.survey().seed, key_groups::OPTION)?.unwrap_or_default(),
+    };
+    let present = KeyGroups::parse(&present).map_err(wrong)?;
+    let mut staying = present.clone();
+    removed.iter().for_each(|name| _ = staying.remove(name));
+    let wanted = staying.overlaid(&declared).map_err(wrong)?;
+    // Other nodes' files may lack the declared groups.
+    let is_due = wanted != present || (held.is_none() && declared != KeyGroups::default());
+    Ok(is_due.then(|| Change::SetOption {
+        name: key_groups::OPTION.to_owned(),
+        value: wanted.to_string(),
+    }))
+}
+
+/// The change that records which `revision` of a profile the cluster has seen.
+///
+/// # Errors
+/// It has seen a later one, or another copy with other changes.
+pub fn revision_change(session: &mut Session, revision: &str) -> Result<Option<Change>, Failure> {
+    let held = Held::read(session)?.options.remove(PROFILE_REVISION).unwrap_or_default();
+    let number =
+        |text: &str| text.split('-').next().and_then(|it| it.parse().ok()).unwrap_or(0_u64);
+    if held == revision {
+        return Ok(None);
+    }
+    if !held.is_empty() && number(&held) >= number(revision) {
+        let seed = session.seed();
+        return Err(Failure::new(
+            "This copy of the profile is outdated: another copy has changed the cluster's machines since, and this one would undo that.",
+        )
+        .advise(format!(
+            "Use the copy with which `larder cluster apply` last ran. If that is lost, correct the machines of this one with `larder init`, \
+             and run `larder cluster config unset {seed} {PROFILE_REVISION}`."
+        )));
+    }
+    // A release before 0.9 lacks the option.
+    let ids: Vec<_> = answering(session);
+    let is_known =
+        ids.into_iter().all(|id| matches!(session.option(id, PROFILE_REVISION), Ok(Some(_))));
+    Ok(is_known.then(|| Change::SetOption {
+        name: PROFILE_REVISION.to_owned(),
+        value: revision.to_owned(),
+    }))
+}
+
+/// The changes after which the settings hold exactly these options, apart from the key groups and the nodes' logins.
 pub fn option_changes(
     session: &mut Session,
     wanted: &BTreeMap<String, String>,
 ) -> Result<Vec<Change>, Failure> {
     let (held, mut changes) = (Held::read(session)?.options, Vec::new());
-    for (name, value) in wanted {
+    for (name, value) in wanted.iter().filter(|(name, _)| *name != key_groups::OPTION) {
         if !held.get(name).is_some_and(|held| has_value(name, held, value)) {
             changes.push(Change::SetOption { name: name.clone(), value: value.clone() });
         }
@@ -51,7 +121,7 @@ pub fn option_changes(
     let is_kept = |name: &str| {
         wanted.contains_key(name)
             || is_secret_option(name)
-            || name == "masteruser"
+            || ["masteruser", key_groups::OPTION, PROFILE_REVISION].contains(&name)
             || (is_linked && of_links.contains(&name))
     };
     changes.extend(
@@ -166,13 +236,13 @@ pub fn split_off_lower_limits(
 
 /// Whether a change ends no protection, or only those that the session has consent for.
 pub fn is_consented(session: &mut Session, change: &Change) -> bool {
-    side_effects::check(session, std::slice::from_ref(change), session.options.consents).is_ok()
+    side_effects::check(session, std::slice::from_ref(change)).is_ok()
 }
 
 /// Makes declared changes in a plan of their own.
 pub fn change_alone(session: &mut Session, changes: &[Change]) -> Result<Outcome, Failure> {
     lock(session)?;
-    let mut plan = plan_consented(session, changes)?;
+    let mut plan = plan_changes(session, changes)?;
     plan.warnings.extend(side_effects::of_declaration(session, changes)?);
     session.execute(&plan)
 }
@@ -211,7 +281,7 @@ pub fn plan(session: &mut Session, changes: &[Change], draft: &Draft) -> Result<
     steps.warnings =
         stored::check(session, changes).map_err(|it| change::without_secrets(it, changes))?;
     steps.warnings.extend(side_effects::of_declaration(session, changes)?);
-    steps.warnings.extend(side_effects::check(session, changes, session.options.consents)?);
+    steps.warnings.extend(side_effects::check(session, changes)?);
     for id in answering(session) {
         let options = options_after(session, id, changes)?;
         let slots = draft.slots(draft.layout.node(id).and_then(Node::primary).unwrap_or(id));

@@ -2,7 +2,7 @@
 
 use larder_config::key_groups::{KeyGroups, OPTION};
 
-use super::{Change, lock, plan_consented, present_values};
+use super::{Change, lock, plan_changes, present_values};
 use crate::operation::failure::Failure;
 use crate::operation::session::{Outcome, Session};
 
@@ -61,6 +61,6 @@ fn edit(
         return Ok(Outcome::NothingToDo);
     }
     let change = Change::SetOption { name: OPTION.to_owned(), value: wanted.to_string() };
-    let plan = plan_consented(session, &[change])?;
+    let plan = plan_changes(session, &[change])?;
     session.execute(&plan)
 }

@@ -6,6 +6,7 @@ mod by_node;
 mod change;
 mod copies;
 pub(crate) mod declared;
+mod evictable;
 mod groups;
 mod held;
 pub(super) mod joining;
@@ -26,12 +27,12 @@ use larder_config::{options, user_limits};
 
 pub use self::change::Change;
 pub use self::copies::{keep_settings, renew_settings};
+pub(super) use self::evictable::subjects as eviction_subjects;
 pub use self::groups::{add_key_group, remove_key_groups};
 pub use self::held::deleted_users;
 pub use self::listing::{Listed, list_options, list_users};
 pub(crate) use self::origins::{Origin, chosen_options};
 pub use self::rotation::{Rotation, rotate_password};
-use super::consent::Consents;
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session};
 use super::{conditions, room};
@@ -54,26 +55,21 @@ enum Way {
 /// Checks a batch of changes, shows the plan, and makes them on all nodes.
 ///
 /// # Errors
-/// Those of [`plan_changes`], a protection would end without consent, or a step fails.
+/// Those of [`plan_changes`], or a step fails.
 pub fn change_settings(session: &mut Session, changes: &[Change]) -> Result<Outcome, Failure> {
     changes.iter().try_for_each(require_cluster_wide)?;
     lock(session)?;
-    let plan = plan_consented(session, changes)?;
+    let plan = plan_changes(session, changes)?;
     session.execute(&plan)
 }
 
-/// Like [`plan_changes`], but it refuses to end a protection without the session's consent.
-fn plan_consented(session: &mut Session, changes: &[Change]) -> Result<Plan<'static>, Failure> {
-    plan_batch(session, changes, true, session.options.consents)
-}
-
-/// The steps that make a batch of changes, after every node has checked it. The session must be locked. It is for the settings of a
-/// backup or of another server, so it only names the protections that end.
+/// The steps that make a batch of changes, after every node has checked it. The session must be locked.
 ///
 /// # Errors
-/// A node would refuse a rule or a value, the change would lock out the caller or replication, or too few nodes answer.
+/// A node would refuse a rule or a value, the change would lock out the caller or replication, too few nodes answer, or
+/// a protection would end without consent.
 pub fn plan_changes(session: &mut Session, changes: &[Change]) -> Result<Plan<'static>, Failure> {
-    plan_batch(session, changes, true, Consents::ALL)
+    plan_batch(session, changes, true)
 }
 
 /// Like [`plan_changes`], for a further batch of the same plan. The first batch has handed out the cluster's secret by then.
@@ -81,14 +77,13 @@ pub(crate) fn plan_further(
     session: &mut Session,
     changes: &[Change],
 ) -> Result<Plan<'static>, Failure> {
-    plan_batch(session, changes, false, Consents::ALL)
+    plan_batch(session, changes, false)
 }
 
 fn plan_batch(
     session: &mut Session,
     changes: &[Change],
     gives_secret: bool,
-    consents: Consents,
 ) -> Result<Plan<'static>, Failure> {
     changes.iter().try_for_each(require_cluster_wide)?;
     let (way, mut plan) = choose_way(session)?;
@@ -109,7 +104,7 @@ fn plan_batch(
     }
     .map_err(|failure| change::without_secrets(failure, changes))?;
     // No consent helps against the refusals above, so they come first.
-    plan.warnings.extend(side_effects::check(session, changes, consents)?);
+    plan.warnings.extend(side_effects::check(session, changes)?);
     Ok(plan)
 }
 

@@ -8,7 +8,7 @@ use super::DEFAULT_USER;
 use super::change::{Change, acl_rules};
 use super::held::open_users_of_files;
 use crate::definitions::{USERS, main_name};
-use crate::operation::consent::Harm;
+use crate::operation::consent::{Harm, Risk};
 use crate::operation::failure::Failure;
 use crate::operation::session::Session;
 
@@ -65,7 +65,7 @@ pub(super) fn of_options(
     session: &mut Session,
     id: NodeId,
     options: &[(String, String)],
-) -> Result<Vec<(Harm, String)>, Failure> {
+) -> Result<Vec<Risk>, Failure> {
     let new = |name: &str| options.iter().rfind(|it| main_name(&it.0) == name).map(|it| &*it.1);
     let mut after = |name: &str| match new(name) {
         Some(value) => Ok(value.to_ascii_lowercase()),
@@ -87,7 +87,7 @@ pub(super) fn of_options(
             let sentence = format!(
                 "With nosave in {name}, a stop loses the writes since the last snapshot. To prevent that, set appendonly yes first."
             );
-            ended.push((Harm::Loss, sentence));
+            ended.push(Risk::new(Harm::Loss, format!("{name}=nosave"), sentence));
         }
     }
     for (name, values, harm, effect) in GUARDS {
@@ -97,12 +97,13 @@ pub(super) fn of_options(
         let rank = |value: &str| values.iter().position(|it| it.eq_ignore_ascii_case(value));
         // The node itself refuses a value that cannot be read.
         if rank(new).is_some() && rank(new) < rank(&old) {
-            ended.push((harm, format!("{effect} To prevent that, leave {name} at {old}.")));
+            let problem = format!("{effect} To prevent that, leave {name} at {old}.");
+            ended.push(Risk::new(harm, format!("{name}={}", new.to_ascii_lowercase()), problem));
         }
     }
     if ends_snapshots && !has_aof && session.option(id, "save")?.is_some_and(|it| !it.is_empty()) {
         let sentence = "The nodes stop saving snapshots and have no AOF, so a restart loses their writes. To prevent that, set appendonly yes first.";
-        ended.push((Harm::Loss, sentence.to_owned()));
+        ended.push(Risk::new(Harm::Loss, "save=", sentence));
     }
     Ok(ended)
 }
@@ -111,7 +112,7 @@ pub(super) fn of_options(
 pub(super) fn of_users(
     session: &mut Session,
     changes: &[Change],
-) -> Result<BTreeSet<(Harm, String)>, Failure> {
+) -> Result<BTreeSet<Risk>, Failure> {
     let mut opened = Vec::new();
     for change in changes {
         match change {
@@ -135,7 +136,10 @@ pub(super) fn of_users(
         opened.retain(|name| is_protected(name));
     }
     let sentence = |name| format!("The user {name} can then log in without a password.");
-    Ok(opened.into_iter().map(|name| (Harm::OpenAccess, sentence(name))).collect())
+    Ok(opened
+        .into_iter()
+        .map(|name| Risk::new(Harm::OpenAccess, format!("user={name}"), sentence(name)))
+        .collect())
 }
 
 /// Whether the last of the rules about passwords is `nopass`.
