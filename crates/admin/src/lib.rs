@@ -19,6 +19,8 @@ pub mod concerns;
 pub mod database_advice;
 mod definitions;
 mod discovery;
+pub mod eviction_rules;
+pub mod incomplete;
 pub mod indexes;
 mod info;
 mod kept;

@@ -1,6 +1,7 @@
 //! One connection for each node, opened on demand and again after a failure. It must never know what is asked.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use larder_cluster::layout::Address;
@@ -25,6 +26,7 @@ pub struct Pool {
 }
 
 /// What is needed to open a connection.
+#[derive(Clone)]
 struct Dialer {
     access: Access,
     timeout: Duration,
@@ -37,7 +39,7 @@ struct Dialer {
     /// Tried where the address that a node announces cannot be reached.
     alternatives: BTreeMap<Address, Address>,
     /// If it is set, it replaces `access`.
-    logins_for: Option<LoginsFor>,
+    logins_for: Option<Arc<LoginsFor>>,
 }
 
 /// Names the logins that may be tried on a node, in their order.
@@ -66,6 +68,14 @@ impl Pool {
         }
     }
 
+    /// Another pool without connections, which logs in as this one does.
+    pub(crate) fn with_same_logins(&self) -> Pool {
+        Pool {
+            dialer: self.dialer.clone(),
+            ..Pool::new(self.access().clone(), self.dialer.timeout)
+        }
+    }
+
     /// Sets whether surveys ask for slot migrations. For a user without that right, each question would enter the ACL log.
     pub fn ask_for_migrations(&mut self, asks: bool) {
         self.asks_for_migrations = asks;
@@ -73,7 +83,7 @@ impl Pool {
 
     /// Makes the pool one for several clusters, each with a login of its own.
     pub fn set_logins_for(&mut self, logins_for: LoginsFor) {
-        self.dialer.logins_for = Some(logins_for);
+        self.dialer.logins_for = Some(Arc::new(logins_for));
     }
 
     /// How it logs in.

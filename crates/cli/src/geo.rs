@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use larder_admin::operation::{Failure, Outcome};
+use larder_admin::operation::{Failure, Harm, Outcome};
 use larder_admin::regions::{
     CachesElsewhere, Databases, Joining, NamedRegion, Operation, Preparation, SharedKeys, Status,
 };
@@ -248,7 +248,7 @@ fn create(
     let steps =
         profiles.as_ref().map(|it| it.preparations(conduct.operator().0, false)).transpose()?;
     change(pool(login, profiles.as_ref())?, conduct, steps, |it| {
-        it.accepts_loss = keys.caches.accept_loss;
+        it.options.consents = it.options.consents.with(Harm::Loss, keys.caches.accept_loss);
         it.create(&regions, prefixes.list(), keys.choices())
     })
 }
@@ -267,7 +267,7 @@ fn add_region(
         profiles.as_ref().map(|it| it.preparations(conduct.operator().0, false)).transpose()?;
     let region = named.as_ref().unwrap_or(given);
     change(pool(login, profiles.as_ref())?, conduct, steps, |it| {
-        it.accepts_loss = keys.caches.accept_loss;
+        it.options.consents = it.options.consents.with(Harm::Loss, keys.caches.accept_loss);
         it.add_region(seed, region, keys.choices())
     })
 }
@@ -282,7 +282,7 @@ fn refresh(
         .ok_or("This command is for linked profiles. Name them with --profile, and give no other login option.")?;
     let steps = profiles.preparations(conduct.operator().0, renews)?;
     change(pool(login, Some(&profiles))?, conduct, Some(steps), |it| {
-        it.accepts_loss = keys.caches.accept_loss;
+        it.options.consents = it.options.consents.with(Harm::Loss, keys.caches.accept_loss);
         it.refresh(&profiles.named(), keys.choices())
     })
 }
@@ -301,7 +301,7 @@ fn change_prefixes(
     }
     let removed: Vec<_> = removed.iter().map(|prefix| prefix.clone().into_bytes()).collect();
     change(pool(login, profiles.as_ref())?, conduct, None, |it| {
-        it.accepts_loss = accepts_loss;
+        it.options.consents = it.options.consents.with(Harm::Loss, accepts_loss);
         it.change_prefixes(seed, prefixes.list(), &removed, databases.choice())
     })
 }
@@ -315,7 +315,7 @@ fn remove_regions(
 ) -> Result<(), String> {
     let profiles = Profiles::of_group(login)?;
     change(pool(login, profiles.as_ref())?, conduct, None, |it| {
-        it.accepts_loss = caches.accept_loss;
+        it.options.consents = it.options.consents.with(Harm::Loss, caches.accept_loss);
         it.remove_regions(seed, names, caches.choice())
     })?;
     let Some(profiles) = profiles.filter(|_| !conduct.operator().0.dry_run) else { return Ok(()) };
@@ -351,14 +351,8 @@ fn change(
 ) -> Result<(), String> {
     let ((options, mut operator), preparations) =
         (conduct.operator(), preparations.unwrap_or_default());
-    let mut operation = Operation {
-        pool,
-        options,
-        operator: &mut *operator,
-        has_begun: false,
-        accepts_loss: false,
-        preparations,
-    };
+    let mut operation =
+        Operation { pool, options, operator: &mut *operator, has_begun: false, preparations };
     let ending = match command(&mut operation) {
         Ok(Outcome::Done) => "Done.",
         Ok(Outcome::NothingToDo) => "Nothing to do.",

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use larder_admin::operation::{Failure, Operator};
+use larder_admin::operation::{Consents, Failure, Harm, Operator};
 use larder_import::{
     CommandTable, Comparison, Ending, Existing, Finding, Method, Patterns, Request,
 };
@@ -50,7 +50,10 @@ pub struct ImportArguments {
     /// Also create the users that the target lacks, except default and those without a password
     #[arg(long)]
     users: bool,
-    /// Go on if the target has to evict keys
+    /// Accept that the target, once it is full, could evict keys that the source never evicts
+    #[arg(long)]
+    allow_evictable: bool,
+    /// Also go on if the target has to evict keys during the import
     #[arg(long)]
     allow_eviction: bool,
     /// Delete the target's keys too if the source is flushed
@@ -141,14 +144,16 @@ pub fn import(arguments: &ImportArguments) -> ExitCode {
             },
             allows_eviction: arguments.allow_eviction,
             allows_flush: arguments.allow_flush,
-            allows_cross_slot: arguments.allow_crossslot,
             allows_stale: arguments.allow_stale,
             allows_empty_source: arguments.allow_empty_source,
             copies_users: arguments.users,
             state_folder: state_folder(),
             commands: CommandTable::new(larder_server::control::table::table()),
         };
-        let (options, mut operator) = arguments.conduct.operator();
+        let (mut options, mut operator) = arguments.conduct.operator();
+        options.consents = Consents::default()
+            .with(Harm::CrossSlot, arguments.allow_crossslot)
+            .with(Harm::Evictable, arguments.allow_evictable || arguments.allow_eviction);
         let ending = larder_import::import(request, &options, &mut *operator, stop_on_signals)
             .map_err(explain)?;
         if ending == Ending::DryRun {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use larder_admin::concerns::{Concern, differ, is_chosen};
+use larder_base::key_rule::{Effect, KeyRule};
 use larder_config::key_groups::{self, KeyGroups};
 
 /// The values of a server's options.
@@ -27,7 +28,7 @@ pub fn warnings(source: &Options, target: &Options) -> Vec<String> {
     for name in COMPARED {
         let (Some(old), Some(new)) = (source.get(name), target.get(name)) else { continue };
         let advice = match name {
-            POLICY => about_policy([old, new], source, target).map(str::to_owned),
+            POLICY => about_policy([old, new], target).map(str::to_owned),
             _ => effect(name, [old, new], source).map(|effect| {
                 format!("{effect}. To prevent that, set the source's value before the switch.")
             }),
@@ -86,11 +87,12 @@ fn lacks_events(old: &str, new: &str) -> bool {
     old.contains(['K', 'E']) && old.chars().any(|letter| !new.contains(letter))
 }
 
-fn about_policy(policies: [&str; 2], source: &Options, target: &Options) -> Option<&'static str> {
-    let has_limit = source.get("maxmemory").is_some_and(|bytes| bytes != "0");
+fn about_policy(policies: [&str; 2], target: &Options) -> Option<&'static str> {
     // Only Larder has key groups.
     let groups = target.get(key_groups::OPTION).and_then(|it| KeyGroups::parse(it).ok());
-    let has_evict = groups.as_ref().is_some_and(|it| it.evict_rules().iter().any(|rule| rule.2));
+    let has_evict = groups
+        .as_ref()
+        .is_some_and(|it| it.rules().iter().any(|rule| rule.effect == Effect::Evict));
     Some(match policies.map(|policy| policy.split('-').next().unwrap_or_default()) {
         ["allkeys", "volatile"] if has_evict => return None,
         ["allkeys", "volatile"] if groups.is_some() => {
@@ -103,9 +105,6 @@ fn about_policy(policies: [&str; 2], source: &Options, target: &Options) -> Opti
         ["volatile" | "noeviction", "allkeys"] => {
             "a full target can evict keys without a TTL, such as queues. If you have such keys, set a volatile policy before the switch."
         }
-        ["noeviction", "volatile"] if has_limit && groups.is_some() => {
-            "a full target evicts keys with a TTL. Name those that must stay, such as sessions, in `larder cluster key-group add` with `keep`."
-        }
         _ => return None,
     })
 }
@@ -115,11 +114,8 @@ fn about_groups(source: &Options, target: &Options) -> Option<String> {
         KeyGroups::parse(options.get(key_groups::OPTION).map_or("", String::as_str)).ok()
     };
     let (old, new) = (groups(source)?, groups(target)?);
-    let lacks = |old: Vec<_>, new: Vec<(&[u8], Option<u8>, bool)>| {
-        old.iter().any(|rule: &(&[u8], Option<u8>, bool)| rule.2 && !new.contains(rule))
-    };
-    let is_lacking = target.contains_key(key_groups::OPTION)
-        && (lacks(old.rules(), new.rules()) || lacks(old.evict_rules(), new.evict_rules()));
+    let is_lacked = |rule: &KeyRule<'_>| rule.effect != Effect::None && !new.rules().contains(rule);
+    let is_lacking = target.contains_key(key_groups::OPTION) && old.rules().iter().any(is_lacked);
     is_lacking.then(|| {
         format!("The target lacks some of the source's key groups, '{old}'. Add them with `larder cluster key-group add` before the import.")
     })
@@ -168,7 +164,6 @@ mod tests {
     fn what_an_application_would_notice_is_named() {
         for (source, target, phrase) in [
             ("maxmemory-policy=allkeys-lru", RECOMMENDED, "db=1 evict"),
-            ("maxmemory=1000", RECOMMENDED, "with `keep`"),
             ("maxmemory-policy=volatile-lru", "", "can refuse writes"),
             ("", "maxmemory-policy=allkeys-lfu", "such as queues"),
             ("appendonly=yes", "", "lose more writes"),

@@ -17,6 +17,7 @@ use crate::compare::{self, Party};
 use crate::fence::{self, Fence};
 use crate::functions::{Librarian, Libraries};
 use crate::indexes::{Indexer, Outlook};
+use crate::marking::Marking;
 use crate::plan::{self, Amount, Choice, Existing, Lacks, Method, Wishes};
 use crate::replay::CommandTable;
 use crate::resume::Record;
@@ -27,7 +28,8 @@ use crate::supervisor::{self, Definitions, Ending, Start};
 use crate::surplus::{Census, SWAP_ADVICE};
 use crate::users::Users;
 use crate::worker::{Job, Leftovers, Rate, View};
-use crate::{compatibility, databases, inspect, spreading};
+use crate::{compatibility, databases, inspect, protection, spreading};
+use larder_admin::incomplete::Mark;
 
 /// The workers of all shards share these amounts of memory: for values on their way, and for names of changed keys.
 const PIECES_BYTES: usize = 4 << 20;
@@ -57,8 +59,6 @@ pub struct Request {
     pub allows_flush: bool,
     /// Whether the target may lack the source's latest writes.
     pub allows_stale: bool,
-    /// Whether the keys of one shard may be spread over several.
-    pub allows_cross_slot: bool,
     /// Whether a source without keys may empty the target.
     pub allows_empty_source: bool,
     /// Whether to create the source's users on the target.
@@ -205,7 +205,7 @@ impl Inspection<'_> {
         )?;
         self.measure(amount, wishes, operator)?;
         self.name_omissions(operator);
-        self.find_lacks(operator)?;
+        self.find_lacks(options, operator)?;
 
         let libraries = Libraries::of(&mut self.source, &self.source_shape)?;
         let held_libraries =
@@ -221,6 +221,15 @@ impl Inspection<'_> {
         if request.existing == Existing::Replace || (is_resumed && !request.allows_flush) {
             self.require_source_keys()?;
         }
+        let sides = [(&request.source, &self.source_shape), (&request.target, &self.target_shape)];
+        let sides = sides.map(|(endpoint, shape)| Party { endpoint, shape });
+        self.warnings.extend(protection::check(
+            sides,
+            self.selection,
+            request.rate,
+            options,
+            operator,
+        )?);
         let mut steps = self.steps(amount, libraries.as_ref(), is_resumed);
         let indexer = self.plan_indexes(is_resumed, &mut steps)?;
         let users = self.plan_users(options, &mut steps)?;
@@ -255,7 +264,16 @@ impl Inspection<'_> {
             }
             _ => Leftovers::Deleted,
         };
+        let reason = format!("an import from {}", request.source.address);
+        let marking = Marking::begin(
+            &request.target,
+            &self.target_shape,
+            Mark::new(&reason, owns_libraries),
+            options,
+            operator,
+        )?;
         Ok(Some(Start {
+            marking,
             source: self.source,
             target: self.target,
             source_shape: self.source_shape,
@@ -460,7 +478,7 @@ impl Inspection<'_> {
         Ok(choice)
     }
 
-    fn find_lacks(&mut self, operator: &mut dyn Operator) -> Result<()> {
+    fn find_lacks(&mut self, options: &Options, operator: &mut dyn Operator) -> Result<()> {
         if self.request.source.protocol == Protocol::Memcached {
             return Ok(());
         }
@@ -469,7 +487,7 @@ impl Inspection<'_> {
             (source, source_shape),
             (target, target_shape),
             selection,
-            self.request.allows_cross_slot,
+            options.consents,
         )?);
         compatibility::check(
             (source, source_shape),

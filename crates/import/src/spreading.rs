@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use larder_admin::database_advice::{self, EvictionRules, Holdings};
-use larder_admin::replies;
+use larder_admin::database_advice::{self, Holdings};
+use larder_admin::eviction_rules::EvictionRules;
+use larder_admin::operation::{Consents, Harm, Risk};
 use larder_base::Slot;
-use larder_config::key_groups;
 
 use crate::databases;
 use crate::selection::Selection;
@@ -17,7 +17,7 @@ pub fn check(
     (source, source_shape): (&mut Side, &Shape),
     (target, target_shape): (&mut Side, &Shape),
     selection: &Selection,
-    has_consent: bool,
+    consents: Consents,
 ) -> Result<Option<String>> {
     let home = source_shape.shards.iter().find(|shard| shard.slots.contains(Slot::HOME));
     let (Some(home), [first, _, ..]) = (home, target_shape.shards.as_slice()) else {
@@ -34,21 +34,23 @@ pub fn check(
     let spread: Vec<(u64, u8)> =
         pairs.filter(|(_, db)| !target_shape.unsharded().contains(*db)).collect();
     let shards = target_shape.shards.len();
-    if spread.is_empty() || has_consent {
-        let databases = spread.iter().map(|(_, db)| *db).collect();
-        return Ok((!spread.is_empty()).then(|| database_advice::spreading(databases, shards)));
+    if spread.is_empty() {
+        return Ok(None);
     }
-    let question = vec!["CONFIG", "GET", key_groups::OPTION];
-    let reply = target.connection(first)?.pipeline(&[question])?.pop();
-    let groups = reply.as_ref().and_then(|reply| replies::field(reply, key_groups::OPTION));
+    let problem = database_advice::spreading(spread.iter().map(|(_, db)| *db).collect(), shards);
+    let refusal = match consents.require(None, [Risk::of_all(Harm::CrossSlot, Vec::new(), problem)])
+    {
+        Ok(mut warnings) => return Ok(warnings.pop()),
+        Err(refusal) => refusal,
+    };
     // Without the key groups, any key may be a kept one.
-    let policy = groups.map_or("noeviction", |_| first.info.text("maxmemory_policy"));
-    let rules = EvictionRules::new(policy, groups.map_or("", replies::text));
+    let rules = EvictionRules::read(target.connection(first)?)?
+        .unwrap_or_else(|| EvictionRules::of(|_| None));
     let mut holdings: BTreeMap<u8, Holdings> = BTreeMap::new();
     for pair in spread {
         let found = rules.scan(source.connection(home)?, pair, &|key| selection.has_name(key))?;
         holdings.insert(pair.1, found);
     }
     let seed = side::is_larder(&first.info).then_some(&first.address);
-    Err(database_advice::refusal(&holdings, shards, seed).into())
+    Err(database_advice::refusal(&holdings, seed, refusal).into())
 }

@@ -53,6 +53,7 @@ pub struct Start {
     /// The source's notify-keyspace-events could be read.
     pub are_events_confirmed: bool,
     pub record: Record,
+    pub marking: crate::marking::Marking,
     /// The name of the guard on a Larder target.
     pub guard: Option<String>,
     pub allows_flush: bool,
@@ -126,6 +127,7 @@ pub fn run(
             result => result,
         };
         supervisor.workers.iter().for_each(|worker| worker.status.cancel());
+        let result = result.and_then(|ending| supervisor.end_marking().map(|()| ending));
         if matches!(result, Ok(_) | Err(Stop::Flushed)) {
             supervisor.plan.record.forget();
         }
@@ -170,6 +172,10 @@ impl Supervisor<'_, '_> {
             } else if is_last {
                 return Err(stopped_early());
             }
+            if self.job.follows && self.verdict != Verdict::Copying {
+                // The target may be failing over, so the next round tries again.
+                let _ = self.end_marking();
+            }
             self.show_progress(reached.map(|time| time.elapsed()), begun.elapsed());
             let done: u64 = self.workers.iter().map(|worker| worker.status.work()).sum();
             if std::mem::replace(&mut work, done) != done {
@@ -189,6 +195,10 @@ impl Supervisor<'_, '_> {
                 std::thread::sleep(TICK);
             }
         }
+    }
+
+    fn end_marking(&mut self) -> Result<()> {
+        self.plan.marking.end(&self.job.target, &self.plan.target_shape, self.operator)
     }
 
     fn compare(&mut self) -> Result<()> {

@@ -152,7 +152,8 @@ fn has_password(rules: &str) -> bool {
         && rules.split(' ').all(|rule| rule != "nopass")
 }
 
-fn open(
+/// A session on the target that asks nothing, and collects its warnings.
+pub fn open(
     target: &Endpoint,
     shape: &Shape,
     options: Options,
@@ -190,5 +191,7 @@ impl Operator for Silent {
 
     fn progress(&mut self, _: &str) {}
 
-    fn note(&mut self, _: &str) {}
+    fn note(&mut self, text: &str) {
+        self.0.borrow_mut().push(text.to_owned());
+    }
 }

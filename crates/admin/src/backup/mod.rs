@@ -19,6 +19,7 @@ use std::time::SystemTime;
 use larder_base::Millis;
 use larder_cluster::layout::Node;
 
+use crate::incomplete;
 use crate::info::Info;
 use crate::operation::{Failure, Outcome, Plan, Session, Task};
 use crate::survey::Survey;
@@ -42,6 +43,7 @@ pub fn backup(
     let mut warnings = warnings(folder, keep).map_err(|it| it.or_advise("Name another folder."))?;
     session.lock()?;
     stamp::await_steady(session)?;
+    warnings.extend(require_complete(session.survey(), folder)?);
     let settings = settings::collect(session, &mut warnings)?;
     let survey = session.survey();
     if keep.is_none() {
@@ -101,6 +103,20 @@ fn warnings(folder: &Place, keep: Option<NonZeroUsize>) -> Result<Vec<String>, F
     Ok(warnings)
 }
 
+/// Refuses to put incomplete data beside a complete backup, which it would replace, or hide as the newest. Returns a warning if the
+/// folder has none.
+fn require_complete(survey: &Survey, folder: &Place) -> Result<Option<String>, Failure> {
+    let Some(reason) = incomplete::reason(survey) else { return Ok(None) };
+    let problem = format!("The data is incomplete, because {reason} has not ended.");
+    for member in series::members(folder, &folder.names()?)? {
+        if matches!(member.state()?, State::Complete(_) | State::Unknown(_)) {
+            return Err(Failure::new(format!("{problem} A backup of it would take the place of the one in {}.", member.folder))
+                .advise("Run that command again to its end, or name an empty folder. `larder cluster fix --accept-loss` accepts the data as it is."));
+        }
+    }
+    Ok(Some(problem))
+}
+
 /// Refuses to replace the backup in a folder if that would destroy the last copy of its data.
 fn require_replaceable(
     folder: &Place,
@@ -149,6 +165,9 @@ fn save(
     let origin = Origin::of(session.survey());
     let collected = snapshots::collect(session, &mut files).and_then(|shards| {
         let manifest = Manifest::new(created_ms, shards, settings.clone());
+        // An import takes no lock, and may have begun meanwhile.
+        session.refresh()?;
+        require_complete(session.survey(), folder)?;
         // The source may have been emptied since the plan was made.
         let shortfall = |older: &Manifest| Shortfall::of(std::slice::from_ref(&manifest), older);
         let checked =

@@ -93,6 +93,6 @@ pub fn options(connection: &mut Connection) -> Result<Map, Error> {
 pub fn is_saved(name: &str) -> bool {
     options::find(name).is_some_and(|(_, row, _)| {
         let is_secret = row.kind == Kind::Secret || is_secret_option(name);
-        !is_secret && options::is_shared(row, true)
+        !is_secret && options::is_shared(row, true) && name != crate::definitions::PROFILE_REVISION
     })
 }

@@ -5,6 +5,7 @@ mod databases;
 mod joining;
 mod prefixes;
 mod removal;
+mod shared_rules;
 mod write_queues;
 
 use std::hash::{BuildHasher, RandomState};
@@ -38,8 +39,6 @@ pub struct Operation<'a> {
     pub operator: &'a mut dyn Operator,
     /// Whether any server has been changed.
     pub has_begun: bool,
-    /// The plan may drop `invalidate` keys that have no TTL.
-    pub accepts_loss: bool,
     /// Steps that join the plan, and run before the settings are sent.
     pub preparations: Vec<Preparation<'a>>,
 }
@@ -352,7 +351,7 @@ impl Operation<'_> {
                 primaries.iter().filter(|it| it.settings != settings || it.is_in_doubt()).collect();
             lacking.iter().try_for_each(|primary| check_free(primary, &settings))?;
             if !lacking.is_empty() {
-                keys.require_consent(name, self.accepts_loss)?;
+                self.options.consents.require(None, keys.risk(name))?;
                 let text = describe(&settings, &lacking) + &keys.text;
                 steps.push((text, settings, lacking, keys));
                 losses.extend(
@@ -389,6 +388,9 @@ impl Operation<'_> {
         }
         for (number, (text, settings, primaries, keys)) in (first..).zip(&steps) {
             self.operator.begin_step(number, count, text);
+            if let Some((groups, primary)) = keys.groups.as_ref().zip(primaries.first()) {
+                self.set_key_groups(&primary.address, groups)?;
+            }
             for primary in primaries {
                 let address = &primary.address;
                 if keys.is_swept {

@@ -2,20 +2,20 @@
 
 use larder_base::{SlotTable, modules};
 use larder_cluster::layout::Node;
-use larder_config::key_groups;
 use larder_persist::rdb;
 use larder_remote::Connection;
 use larder_store::Thresholds;
 
-use super::planned::{option, with_policy};
+use super::planned::{eviction_rules, option};
 use super::room::Demand;
 use super::source::Source;
 use super::{Existing, in_batches, now, values};
+use crate::backup::counted;
 use crate::backup::settings::Map;
-use crate::backup::{counted, total};
-use crate::info::{Evicts, Info};
-use crate::operation::{Failure, Session};
-use crate::{kept, module_types, replies};
+use crate::eviction_rules::{EvictionRules, Exposed};
+use crate::info::Info;
+use crate::operation::{Failure, Harm, Risk, Session};
+use crate::{module_types, replies};
 
 /// Refuses a target that would reject some of the keys, once it has the `planned` options. Returns a warning for each primary that
 /// will evict keys.
@@ -28,9 +28,8 @@ pub fn require_fit(
 ) -> Result<Vec<String>, Failure> {
     let (survey, mut warnings) = (session.survey().clone(), Vec::new());
     // A server that refuses CONFIG still refuses kept keys that do not fit.
-    let groups = option(session, planned, survey.seed, key_groups::OPTION);
-    let rules = groups.as_deref().and_then(kept::rules);
-    let expendable = groups.as_deref().and_then(kept::expendable);
+    let EvictionRules { kept: rules, expendable, .. } =
+        eviction_rules(session, planned, survey.seed);
     let grouped = match (&rules, &expendable) {
         (None, None) => SlotTable::default(),
         _ => source.grouped_bytes(rules.as_ref(), expendable.as_ref(), now())?,
@@ -50,25 +49,49 @@ pub fn require_fit(
         require_features(session.pool.connection(address)?, source)?;
         survey.info(owner.id).map_or(Ok(()), |info| require_types(owner, info, source))?;
     }
-    if rules.is_none()
-        && !warnings.is_empty()
-        && total(&survey, |info| {
-            Some((with_policy(info, planned).evicts() != Evicts::Nothing).into())
-        }) > 0
-    {
-        require_no_kept_keys(source)?;
-    }
+    warnings.extend(require_protection(session, source, planned)?);
     Ok(warnings)
 }
 
-/// Refuses a backup with kept keys, for a target that will evict and keeps nothing.
-fn require_no_kept_keys(source: &Source) -> Result<(), Failure> {
-    let options = source.backups.iter().filter_map(|it| it.manifest.settings.options.as_ref());
-    let mut saved = options.filter_map(|options| options.get(key_groups::OPTION));
-    let Some(groups) = saved.find(|groups| kept::rules(groups).is_some()) else { return Ok(()) };
-    let problem = "The target would evict keys that the backup's key-groups keeps.";
-    Err(Failure::new(problem)
-        .advise(format!("Raise its maxmemory, or first set its key-groups to \"{groups}\".")))
+/// Refuses keys that their source has protected from eviction, and that the target could evict. A plain RDB file does not tell the
+/// options of its source, so all its keys count as protected.
+fn require_protection(
+    session: &mut Session,
+    source: &Source,
+    planned: &Map,
+) -> Result<Vec<String>, Failure> {
+    let survey = session.survey().clone();
+    let is_limited =
+        |node: &&Node| survey.info(node.id).is_some_and(|it| it.memory_limit().is_some());
+    let Some(limited) = survey.layout.owners().find(is_limited) else { return Ok(Vec::new()) };
+    let target = eviction_rules(session, planned, limited.id);
+    let of_backup = |options: Option<&Map>| {
+        let saved = |name: &str| options?.get(name).cloned();
+        EvictionRules::of(saved).with_limit(saved("maxmemory").is_some_and(|limit| limit != "0"))
+    };
+    let saved = source.backups.iter().map(|it| it.manifest.settings.options.as_ref());
+    let listed: usize = source.backups.iter().map(|it| it.manifest.shards.len()).sum();
+    let sources: Vec<_> =
+        saved.chain((listed < source.files()).then_some(None)).map(of_backup).collect();
+    if sources.iter().all(|former| target.may_expose(former) == [false; 2]) {
+        return Ok(Vec::new());
+    }
+    let (mut exposed, now) = (Exposed::default(), now());
+    session.operator.progress("Looking for keys that the target could evict.");
+    source.each_key(|entry| {
+        let Ok(db) = u8::try_from(entry.db) else { return Ok(()) };
+        let key = values::eviction_key(db, &entry);
+        if target.may_evict(key)
+            && !values::has_expired(&entry, now)
+            && sources.iter().any(|it| !it.may_evict(key))
+        {
+            exposed.add(db, key.name);
+        }
+        Ok(())
+    })?;
+    let [problem, cure] = exposed.problem_and_cure(true);
+    let risk = Risk::new(Harm::Eviction, "restoreFrom", problem).unless(cure);
+    session.require_consent(Some(risk).filter(|_| !exposed.is_empty()))
 }
 
 /// Refuses to replace the `held` keys by none, and a selection that finds none.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use larder_base::key_rule::KeyRule;
 use larder_config::key_groups::KeyGroups;
 
 use crate::kept;
@@ -25,7 +26,7 @@ pub fn combined<'a>(
     let present: BTreeSet<&String> = present.collect();
     let of_target = present.iter().filter_map(|text| KeyGroups::parse(text).ok());
     let of_target: Vec<KeyGroups> = of_target.flat_map(|it| each_group(&it)).collect();
-    let keeps = |group: &KeyGroups| group.rules().iter().any(|(_, _, keeps)| *keeps);
+    let keeps = |group: &KeyGroups| group.rules().iter().any(KeyRule::keeps);
     let staying = || of_target.iter().filter(|it| winners == Winners::All || keeps(it));
 
     // A group that both have releases no key, even if it lies inside one that keeps.
@@ -36,7 +37,9 @@ pub fn combined<'a>(
     let mut all = first.clone();
     for group in of_backup.iter().chain(staying()) {
         // A narrower group can end the protection of keys without selecting the same ones.
-        all = with(&all, group).filter(|it| kept::released(&first, it).is_empty()).unwrap_or(all);
+        all = with(&all, group)
+            .filter(|it| kept::released(&first, it, false).is_empty())
+            .unwrap_or(all);
     }
 
     let cure = match winners {
@@ -72,13 +75,11 @@ fn with(all: &KeyGroups, group: &KeyGroups) -> Option<KeyGroups> {
 
 fn includes(all: &KeyGroups, group: &KeyGroups) -> bool {
     group.rules().iter().all(|rule| all.rules().contains(rule))
-        && group.evict_rules().iter().all(|rule| all.evict_rules().contains(rule))
 }
 
 /// Each of the groups alone.
 fn each_group(groups: &KeyGroups) -> Vec<KeyGroups> {
-    let text = groups.to_string();
-    let names: BTreeSet<&str> = text.split(' ').filter(|word| groups.has(word)).collect();
+    let names: Vec<&str> = groups.names().collect();
     let alone = |name: &&str| {
         let mut group = groups.clone();
         for other in names.iter().filter(|other| *other != name) {

@@ -1,7 +1,7 @@
 //! `restore`: writes the keys, functions and search indexes of a backup, or of plain RDB files, to the primaries that own their slots now,
 //! and sets the backup's users and options. It must never write before the files and the target have been checked.
 //!
-//! It leaves no trace of its progress. A second run recognises the work of an interrupted one by comparing values.
+//! Until it has ended, the target is marked as incomplete. A second run recognises the work of an interrupted one by comparing values.
 
 mod checks;
 mod comparison;
@@ -31,9 +31,10 @@ use larder_remote::{Connection, Error};
 use crate::backup::origin::Origin;
 use crate::backup::settings::Map;
 use crate::backup::{Place, age, counted, now, stamp, total};
+use crate::incomplete::Mark;
 use crate::info::Info;
 use crate::memory::mib;
-use crate::operation::{Failure, Outcome, Plan, Session, Task};
+use crate::operation::{Consents, Failure, Harm, Outcome, Plan, Session, Task};
 use crate::survey::Survey;
 use scope::Scope;
 use source::Source;
@@ -145,8 +146,12 @@ pub fn restore(
         stamp::await_steady(session)?;
         session.require_inspected(|_| true)?;
     }
+    // No key of the target stays that the backup's options could expose. Its users are what a restore is to bring back.
+    let is_whole =
+        wanted.data.is_some_and(|it| it != Existing::Merge) && !source.scope.is_partial();
+    let implied = Consents::default().with(Harm::OpenAccess, true).with(Harm::Eviction, is_whole);
     let settings::Steps { before_keys, after_keys, early_options } =
-        settings::plan(session, source, wanted)?;
+        session.with_consents(implied, |session| settings::plan(session, source, wanted))?;
     let mut plan = match wanted.data {
         Some(existing) => {
             let mut early = databases::plan(session, source, wanted)?;
@@ -283,12 +288,21 @@ fn plan_data<'a>(
         }
         write_keys(session, source, existing)
     }));
+    let reason = match source.scope.is_partial() {
+        true => format!("a restore of {}", source.scope.subject()),
+        false => "a restore".to_owned(),
+    };
+    let mark = Mark::new(&reason, existing != Existing::Merge && !source.scope.is_partial());
+    let to_set = mark.clone();
     let text = "Wait for the replicas, and check that no primary has changed meanwhile";
     plan.tasks.push(Task::new(text, move |session| {
         confirm(session, &terms, evicted)?;
         databases::require_unchanged(session, source)?;
-        crate::saving::save_shards(session)
+        crate::saving::save_shards(session)?;
+        mark.clear(session)
     }));
+    let first = plan.tasks.remove(0);
+    plan.tasks.insert(0, first.after(move |session| to_set.set(session)));
     Ok(plan)
 }
 

@@ -173,7 +173,7 @@ fn shown(name: &str, value: &str) -> String {
 /// Whether the `new` value of an option must be in force while the keys arrive.
 pub fn precedes_keys(name: &str, present: &str, new: &str) -> bool {
     match name {
-        key_groups::OPTION | "maxmemory-policy" => true,
+        _ if crate::eviction_rules::OPTIONS.contains(&name) => true,
         // A value may have grown beyond a limit on requests, so only a higher limit helps.
         "proto-max-bulk-len" | "client-query-buffer-limit" | "bf.bloom-memory-usage-limit" => {
             new.parse::<u64>().ok() > present.parse().ok()

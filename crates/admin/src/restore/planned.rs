@@ -3,6 +3,7 @@
 use larder_cluster::NodeId;
 
 use crate::backup::settings::Map;
+use crate::eviction_rules::{EvictionRules, POLICY};
 use crate::info::Info;
 use crate::operation::Session;
 
@@ -18,4 +19,12 @@ pub fn with_policy(info: &Info, planned: &Map) -> Info {
         info.assume("maxmemory_policy", policy.clone());
     }
     info
+}
+
+/// The rules of eviction on a node while the keys arrive, whether or not it has a limit.
+pub fn eviction_rules(session: &mut Session, planned: &Map, id: NodeId) -> EvictionRules {
+    let policy = session.survey().info(id).map(|info| info.text("maxmemory_policy").to_owned());
+    EvictionRules::of(|name| {
+        option(session, planned, id, name).or(policy.clone().filter(|_| name == POLICY))
+    })
 }

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use larder_base::{DatabaseSet, glob};
 use larder_cluster::layout::{Address, Node, ranges_text};
-use larder_config::key_groups;
 use larder_regions::{Mode, Settings};
 use larder_remote::{Connection, Error};
 use larder_store::kept::Kept;
 
 use super::{Wanted, connection, primaries};
 use crate::backup::total;
+use crate::eviction_rules::EvictionRules;
 use crate::info::Info;
 use crate::kept;
 use crate::operation::{Failure, Session, in_each_database};
@@ -43,8 +43,12 @@ impl Scope {
         let mut scope =
             Scope { region, kept: Vec::new(), patterns: wanted.only_matching.to_vec(), shard };
         if scope.is_local() {
-            let groups = session.option(session.survey().seed, key_groups::OPTION)?;
-            scope.add_key_groups(&groups.unwrap_or_default());
+            let seed = session.seed().clone();
+            let rules = EvictionRules::read(session.pool.connection(&seed)?)?.ok_or_else(|| {
+                Failure::new("The target's key groups cannot be read.")
+                    .advise("Log in as a user who may run CONFIG GET.")
+            })?;
+            scope.kept.extend(rules.kept.map(Arc::new));
         }
         Ok(scope)
     }

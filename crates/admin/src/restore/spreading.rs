@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 
 use larder_base::DatabaseSet;
-use larder_config::key_groups;
-use larder_store::ValueRef;
 
-use super::planned::{option, with_policy};
+use super::planned::eviction_rules;
 use super::source::Source;
 use super::{now, values};
 use crate::backup::settings::Map;
-use crate::database_advice::{self, EvictionRules, Holdings};
-use crate::operation::{Failure, Session, unable_member};
+use crate::database_advice::{self, Holdings};
+use crate::operation::{Failure, Harm, Risk, Session, unable_member};
 
 /// Returns a warning if the operator has agreed. The target has the `planned` options when the keys arrive.
 pub fn check(
@@ -29,13 +27,17 @@ pub fn check(
     if shards < 2 || spread.is_empty() {
         return Ok(None);
     }
-    if session.options.allows_cross_slot {
-        return Ok(Some(database_advice::spreading(spread, shards)));
-    }
+    let risk = Risk::new(
+        Harm::CrossSlot,
+        format!("shards={shards}"),
+        database_advice::spreading(spread, shards),
+    );
+    let refusal = match session.require_consent([risk]) {
+        Ok(mut warnings) => return Ok(warnings.pop()),
+        Err(refusal) => refusal,
+    };
     let survey = session.survey().clone();
-    let info = survey.info(survey.seed).map(|info| with_policy(info, planned)).unwrap_or_default();
-    let groups = option(session, planned, survey.seed, key_groups::OPTION).unwrap_or_default();
-    let rules = EvictionRules::new(info.text("maxmemory_policy"), &groups);
+    let rules = eviction_rules(session, planned, survey.seed);
     let mut holdings: BTreeMap<u8, Holdings> = BTreeMap::new();
     holdings.extend(spread.iter().map(|db| (db, Holdings::default())));
     let now = now();
@@ -43,12 +45,11 @@ pub fn check(
         if let Ok(db) = u8::try_from(entry.db)
             && let Some(found) = holdings.get_mut(&db).filter(|_| !values::has_expired(&entry, now))
         {
-            let is_string = matches!(entry.value.as_ref(), ValueRef::Text(_));
-            rules.add(found, (db, &entry.key), entry.deadline.is_some(), is_string);
+            rules.add(found, values::eviction_key(db, &entry));
         }
         Ok(())
     })?;
     let seed = session.seed().clone();
     let seed = unable_member(&survey, spread).is_none().then_some(&seed);
-    Err(database_advice::refusal(&holdings, shards, seed))
+    Err(database_advice::refusal(&holdings, seed, refusal))
 }

@@ -7,6 +7,8 @@ use larder_base::{Millis, number};
 use larder_persist::rdb::{self, Entry, NoteOptions};
 use larder_store::{Payload, Text, Value, ValueRef};
 
+use crate::eviction_rules::{Key, ValueKind};
+
 /// A collection that is larger is sent in pieces of about this size, so that it does not stall the target. It is below the
 /// lowest `proto-max-bulk-len`.
 const PIECE_BYTES: usize = 512 << 10;
@@ -233,6 +235,16 @@ pub fn is_restored_from(found: &Value, entry: &Entry) -> Result<bool, String> {
         (ValueRef::Text(_) | ValueRef::List(_) | ValueRef::Set(_) | ValueRef::SortedSet(_), _)
         | (ValueRef::Hash(_) | ValueRef::Stream(_) | ValueRef::Module(_), _) => false,
     })
+}
+
+/// What eviction asks of a key of database `db`.
+pub(super) fn eviction_key(db: u8, entry: &Entry) -> Key<'_> {
+    let kind = match entry.value.as_ref() {
+        ValueRef::Text(_) if entry.note.is_some() => ValueKind::Item,
+        ValueRef::Text(_) => ValueKind::String,
+        _ => ValueKind::Other,
+    };
+    Key { db, name: &entry.key, has_ttl: entry.deadline.is_some(), kind }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use larder_admin::backup::{Place, backup};
+use larder_admin::operation::Harm;
 use larder_admin::restore::{Existing, Extent, Wanted, restore};
 use larder_admin::{Access, Address};
 
@@ -61,6 +62,12 @@ pub struct Restore {
     /// Spread the keys of one shard over several, although requests across slots then get CROSSSLOT
     #[arg(long, conflicts_with = "no_data")]
     allow_crossslot: bool,
+    /// Accept that a full target could evict keys that their source, or the target's present options, protect
+    #[arg(long)]
+    allow_eviction: bool,
+    /// Accept options of the backup that make writes less durable
+    #[arg(long)]
+    accept_loss: bool,
     /// Let --replace delete the target's keys although the files hold none
     #[arg(long, conflicts_with = "no_data")]
     allow_empty_source: bool,
@@ -148,7 +155,9 @@ impl Restore {
         let mut pool = super::console::pool(access);
         pool.expected_region = expected_region(login)?;
         conduct.run_with(pool, address, |session| {
-            session.options.allows_cross_slot = self.allow_crossslot;
+            session.accept(Harm::CrossSlot, self.allow_crossslot);
+            session.accept(Harm::Eviction, self.allow_eviction);
+            session.accept(Harm::Loss, self.accept_loss);
             restore(session, &places, wanted)
         })
     }

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use larder_admin::operation::{self, Change, Failure, Operator, Options, Session};
+use larder_admin::operation::{self, Change, Failure, Options, Session};
 use larder_admin::regions::{LINK_USER, NamedRegion, Preparation};
 use larder_admin::{Access, Address, Pool};
 use larder_server::config::folder::PRIVATE;
@@ -255,7 +255,7 @@ impl Region {
         let access: Access = self.profile.access().map_err(Failure::new)?;
         let seed = self.profile.member().map_err(Failure::new)?;
         let mut session =
-            Session::open(console::pool(access), &seed, options, Box::new(Confirmed))?;
+            Session::open(console::pool(access), &seed, options, Box::new(operation::Confirmed))?;
         operation::change_settings(&mut session, changes).map(drop)
     }
 }
@@ -273,21 +273,4 @@ fn round<'p>(
     let run =
         move || changes.iter().try_for_each(|(region, changes)| region.change(changes, options));
     Preparation { text: text.to_owned(), run: Box::new(run) }
-}
-
-/// The operator of a part of a plan that has been shown and confirmed as a whole.
-struct Confirmed;
-
-impl Operator for Confirmed {
-    fn show_plan(&mut self, _: &[&str], _: &[String]) {}
-
-    fn confirm(&mut self, _: &str) -> bool {
-        true
-    }
-
-    fn begin_step(&mut self, _: usize, _: usize, _: &str) {}
-
-    fn progress(&mut self, _: &str) {}
-
-    fn note(&mut self, _: &str) {}
 }

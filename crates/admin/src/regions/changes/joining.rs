@@ -1,17 +1,18 @@
 //! A region that joins a group with the keys that it holds: what it will drop and merge, and the operator's choice. The
 //! servers do both by themselves, so the region's applications need not stop.
 
-use larder_config::key_groups;
+use larder_config::key_groups::KeyGroups;
 use larder_regions::{Mode, Settings};
 use larder_remote::Connection;
 
 use super::prefixes::distrusts_all;
 use super::{Databases, Found, Operation};
 use crate::backup::counted;
-use crate::operation::Failure;
+use crate::eviction_rules::EvictionRules;
+use crate::operation::{Failure, Harm, Risk};
 use crate::regions::{Primary, in_databases, scan};
 use crate::restore::values::shown;
-use crate::{Address, kept, replies};
+use crate::{Address, replies};
 
 /// What becomes of the shared keys of a joining region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +54,8 @@ pub(super) struct KeyPlan {
     pub dropped: u64,
     /// The command deletes the `invalidate` keys itself, before it sends the settings.
     pub is_swept: bool,
+    /// The `key-groups` that it gets first, so that it keeps the shared keys that the other regions keep.
+    pub groups: Option<KeyGroups>,
     /// The `invalidate` keys among them that have no TTL.
     lasting: Option<Lasting>,
 }
@@ -74,19 +77,15 @@ impl KeyPlan {
         }
     }
 
-    /// Refuses to drop keys without a TTL, unless the operator has accepted that.
-    pub fn require_consent(&self, region: &str, accepts_loss: bool) -> Result<(), Failure> {
-        let Some(Lasting { count, example }) = self.lasting.as_ref().filter(|_| !accepts_loss)
-        else {
-            return Ok(());
-        };
-        Err(Failure::new(format!(
+    /// The dropping of keys without a TTL, which needs consent.
+    pub fn risk(&self, region: &str) -> Option<Risk> {
+        let Lasting { count, example } = self.lasting.as_ref()?;
+        let problem = format!(
             "The plan drops {} without a TTL in {region}, such as '{example}'. Such keys may be the only copy of their data.",
             counted(*count, "key")
-        ))
-        .advise(
-            "If they are cached copies, add --accept-loss. Otherwise keep them with a key group, or give them a --local prefix.",
-        ))
+        );
+        let cure = "Unless they are cached copies, keep them with a key group, or give them a --local prefix.";
+        Some(Risk::of_all(Harm::Loss, Vec::new(), problem).unless(cure))
     }
 }
 
@@ -147,10 +146,10 @@ impl Operation<'_> {
         found.sort_by_key(Found::is_joining);
         let mut warnings = Vec::new();
         require_complete_member(found)?;
-        warnings.extend(self.about_key_groups(group, found));
         for region in found.iter_mut().filter(|it| it.is_joining()) {
             warnings.extend(self.plan_join(group, region, joining)?);
         }
+        warnings.extend(self.plan_key_groups(group, found)?);
         Ok(warnings)
     }
 
@@ -194,18 +193,16 @@ impl Operation<'_> {
     /// Deletes the `invalidate` keys of a primary, apart from the kept ones.
     pub(super) fn sweep(&mut self, primary: &Primary, group: &Settings) -> Result<(), Failure> {
         let (address, mut count) = (&primary.address, 0);
-        let groups = self.key_groups(address).ok_or_else(|| {
+        let rules = self.eviction_rules(address).ok_or_else(|| {
             Failure::new(format!(
                 "The key groups of {address} cannot be read, so kept keys would be dropped too."
             ))
             .advise("Log in as a user who may run CONFIG GET.")
         })?;
-        let rules = kept::rules(&groups);
         self.has_begun = true;
         in_databases(self.pool.connection(address)?, group.linked_databases(), |connection, db| {
             let is_dropped = |key: &[u8]| {
-                group.mode_at(db, key) == Some(Mode::Invalidate)
-                    && !rules.as_ref().is_some_and(|it| it.has(db, key))
+                group.mode_at(db, key) == Some(Mode::Invalidate) && !rules.keeps(db, key)
             };
             scan(connection, |connection, keys| {
                 count += unlink(connection, keys, is_dropped)?;
@@ -256,29 +253,9 @@ impl Operation<'_> {
         })
     }
 
-    /// The value of `key-groups` on a primary; `None` if the user may not read it.
-    fn key_groups(&mut self, address: &Address) -> Option<String> {
-        let reply = self.pool.call(address, &["CONFIG", "GET", key_groups::OPTION]).ok()?;
-        Some(replies::field_text(&reply, key_groups::OPTION).to_owned())
-    }
-
-    /// A rebuilt region has lost the groups that were added by command, and its eviction of a shared key deletes that everywhere.
-    fn about_key_groups(&mut self, group: &Settings, found: &[Found]) -> Vec<String> {
-        let member = found.iter().find(|it| !it.is_joining());
-        let member = member.filter(|_| !group.patterns(Mode::Shared).is_empty());
-        let wanted = member.and_then(|it| self.key_groups(&it.primaries.first()?.address));
-        let Some((member, wanted)) = member.zip(wanted) else { return Vec::new() };
-        let warning = |region: &Found| {
-            let address = &region.primaries.first()?.address;
-            kept::keeps_less(&wanted, &self.key_groups(address)?).then(|| {
-                format!(
-                    "The key groups of {} keep less than those of {}, so its evictions could delete shared keys in all regions. \
-                     First run: larder cluster config set {address} key-groups \"{wanted}\"",
-                    region.name, member.name
-                )
-            })
-        };
-        found.iter().filter(|it| it.is_joining()).filter_map(warning).collect()
+    /// The rules of eviction on a primary; `None` if the user may not read them.
+    fn eviction_rules(&mut self, address: &Address) -> Option<EvictionRules> {
+        EvictionRules::read(self.pool.connection(address).ok()?).ok()?
     }
 
     fn plan_join(
@@ -362,7 +339,7 @@ impl Operation<'_> {
         let mut census = Census::default();
         for Primary { address, info, .. } in primaries {
             // A user who may not read the option gets a plan that counts the kept keys as dropped.
-            let rules = self.key_groups(address).as_deref().and_then(kept::rules);
+            let rules = self.eviction_rules(address);
             let mut seen = 0;
             in_databases(
                 self.pool.connection(address)?,
@@ -376,7 +353,7 @@ impl Operation<'_> {
                                 Some(Mode::Local) | None => {}
                                 Some(Mode::Invalidate) if !is_chosen(db, key) => {}
                                 Some(Mode::Invalidate)
-                                    if rules.as_ref().is_some_and(|it| it.has(db, key)) =>
+                                    if rules.as_ref().is_some_and(|it| it.keeps(db, key)) =>
                                 {
                                     census.kept += 1
                                 }

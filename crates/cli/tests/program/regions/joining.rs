@@ -250,3 +250,19 @@ fn a_cluster_joins_and_all_regions_can_drop_their_invalidate_keys() {
     assert_eq!(c[1].ask("MGET s:{a} c:{a}"), "z nil");
     assert_eq!(b.field("region_prefixes_changing"), "0");
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_joining_region_keeps_the_shared_keys_that_the_group_keeps() {
+    let cache = ["--maxmemory", "64mb", "--maxmemory-policy", "volatile-lru"];
+    let keeping = [&cache[..], &["--key-groups", "carts prefix=s:cart: keep"]].concat();
+    let [a, b] = [(); 2].map(|()| Site::start(&keeping));
+    create(PREFIXES, &[&a, &b]);
+    let c = Site::start(&cache);
+    add(&a, "r2", &c, "");
+    assert!(c.ask("CONFIG GET key-groups")[1].contains("prefix=s:cart:"));
+
+    let d = Site::start(&["--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"]);
+    let (status, text) = geo(&format!("add-region {} r3={} --yes", a.address(), d.address()));
+    assert!(status == 1 && text.contains("could evict shared keys"), "{text}");
+}
