@@ -9,6 +9,7 @@ mod contents;
 mod extra_ports;
 mod folder;
 mod layout;
+mod members;
 mod memory;
 mod network;
 mod options;
@@ -119,6 +120,7 @@ fn prepare(wanted: &Arguments, options: &mut Options) -> Result<Layout, String> 
         }
         None => folder::create(&layout, options)?,
     }
+    options.give_seeds(shape.nodes())?;
     let zones: BTreeSet<&str> = layout.nodes.iter().map(|node| node.zone.as_str()).collect();
     say(&format!(
         "Starting {} in {}: {shape}, {}{note}",
@@ -153,22 +155,28 @@ fn serve(
     for (index, node) in (0..).zip(&layout.nodes) {
         nodes.push(Process::start(index, node, options)?);
     }
-    watch::until_ready(nodes, options, ended)?;
+    let serves = watch::until_ready(nodes, options, ended)?;
     if !ended.load(Ordering::Acquire) {
-        watch::show(nodes, options)?;
+        watch::show(nodes, options);
         say(&memory::describe(nodes.iter()));
         let entry = first_member(nodes);
         let extra = describe_ports(layout, options, entry);
         let place = if wanted.detach { "" } else { " in another terminal" };
-        say(&format!(
-            "{extra}\nReady after {:.1} s. Try it{place}:\n\n    {} set hello world\n{}\n{}",
-            begun.elapsed().as_secs_f64(),
-            client_command(wanted, layout, options, entry)?,
-            profile_notice(),
-            background::how_to_stop(&wanted.folder, wanted.detach),
-        ));
-        publish(claim, nodes, options)?;
-        supervisor.ready();
+        let stop = background::how_to_stop(&wanted.folder, wanted.detach);
+        if serves {
+            say(&format!(
+                "{extra}\nReady after {:.1} s. Try it{place}:\n\n    {} set hello world\n{}\n{stop}",
+                begun.elapsed().as_secs_f64(),
+                client_command(wanted, layout, options, entry)?,
+                profile_notice(),
+            ));
+        } else {
+            say(&format!("{}\n{stop}", watch::about_outage(nodes, options)?));
+        }
+        publish(claim, nodes, options, serves)?;
+        if serves {
+            supervisor.ready();
+        }
         watch::supervise(nodes, options, !wanted.no_restart, ended)?;
     }
     supervisor.stopping();
@@ -178,7 +186,10 @@ fn serve(
 
 /// The index of the node that clients are told to use. A node outside the cluster serves no key.
 fn first_member(nodes: &[Process]) -> u16 {
-    (0..).zip(nodes).find(|(_, node)| !node.is_removed).map_or(0, |(index, _)| index)
+    (0..)
+        .zip(nodes)
+        .find(|(_, node)| !node.is_removed && !node.has_lost_files)
+        .map_or(0, |(index, _)| index)
 }
 
 /// The further ports of the node `entry`, and what differs there from a single server.
@@ -198,7 +209,12 @@ fn describe_ports(layout: &Layout, options: &Options, entry: u16) -> String {
 }
 
 /// Lets the other tools find the cluster.
-fn publish(claim: &Claim, nodes: &[Process], options: &Options) -> Result<(), String> {
+fn publish(
+    claim: &Claim,
+    nodes: &[Process],
+    options: &Options,
+    serves: bool,
+) -> Result<(), String> {
     let entry = |(index, node): (u16, &Process)| record::Node {
         address: node.address.to_string(),
         forwarding: options
@@ -207,10 +223,12 @@ fn publish(claim: &Claim, nodes: &[Process], options: &Options) -> Result<(), St
             .map(|port| SocketAddr::new(node.address.ip(), port).to_string()),
     };
     // The tools take the first node that answers.
-    let (outside, members): (Vec<_>, Vec<_>) = (0..).zip(nodes).partition(|(_, it)| it.is_removed);
+    let (outside, members): (Vec<_>, Vec<_>) =
+        (0..).zip(nodes).partition(|(_, it)| it.is_removed || it.has_lost_files);
     claim.publish(
         members.into_iter().chain(outside).map(entry).collect(),
         tls_options(&options.folder, options)?,
+        serves,
     )
 }
 

@@ -55,7 +55,7 @@ pub fn start(folder: &Path, ended: &AtomicBool) -> Result<(), String> {
     loop {
         let exit =
             child.try_wait().map_err(|error| format!("Can't wait for larder up: {error}"))?;
-        let is_ready = Running::in_folder(folder).is_some_and(|it| it.serving().is_some());
+        let record = Running::in_folder(folder).and_then(|it| it.serving());
         let _ = io::copy(&mut log, &mut io::stdout());
         match exit {
             Some(status) => return Err(format!("The cluster has not started ({}).", way(status))),
@@ -63,7 +63,10 @@ pub fn start(folder: &Path, ended: &AtomicBool) -> Result<(), String> {
             None if ended.load(Ordering::Acquire) => {
                 _ = kill_process(Pid::from_child(&child), Signal::TERM)
             }
-            None if is_ready => return Ok(()),
+            None if record.as_ref().is_some_and(|it| it.is_down) => {
+                return Err("The nodes run, but a shard is down.".to_owned());
+            }
+            None if record.is_some() => return Ok(()),
             None => {}
         }
         std::thread::sleep(LOOK);

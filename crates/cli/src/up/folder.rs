@@ -17,6 +17,7 @@ use larder_server::server::held_settings::start::FirstSettings;
 use super::arguments::Arguments;
 use super::contents::node_ports;
 use super::layout::{self, Layout, Shape};
+use super::members::stands_alone;
 use super::network::Ports;
 use super::options::{FIRST_PORT, Options};
 
@@ -188,17 +189,6 @@ fn open(options: &Options, ports: Ports) -> Result<(ConfFile, NodesConf), String
     let conf = NodesConf::parse(&text.unwrap_or_default())
         .map_err(|error| format!("{}: {error}", path.display()))?;
     Ok((file, conf.ok_or_else(missing)?))
-}
-
-/// Whether a cluster configuration file is that of a node which was removed from its cluster.
-pub fn is_removed(nodes_conf: &Path) -> bool {
-    let text = fs::read_to_string(nodes_conf).unwrap_or_default();
-    NodesConf::parse(&text).ok().flatten().is_some_and(|conf| stands_alone(&conf))
-}
-
-/// CLUSTER RESET leaves a node without peers and without slots.
-fn stands_alone(conf: &NodesConf) -> bool {
-    matches!(conf.nodes.as_slice(), [own] if own.slots.is_empty())
 }
 
 fn myself(conf: &NodesConf) -> Option<&NodeLine> {

@@ -1,12 +1,15 @@
 //! The configuration of each node, in four layers: defaults of `larder up`, those of the folder, the user's file and options, and the values that
 //! must differ from node to node. Everything is checked here, before a node starts.
 
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};
 
 use larder_server::cluster::settings::no_loss_conflict;
-use larder_server::config::{Config, LoadError, RawConfig, meant, options};
+use larder_server::config::{Config, LoadError, RawConfig, SecretRequirement, meant, options};
 use larder_server::control::table::catalog;
 use larder_server::node::certificates;
+use larder_server::server::held_settings::start::stored_secret;
 use larder_server::server::renames;
 use larder_server::server::{acl_file, users};
 use larder_server::system::arguments;
@@ -14,6 +17,7 @@ use larder_server::system::arguments;
 use super::arguments::{Arguments, declared};
 use super::contents::Defaults;
 use super::extra_ports::EXTRA_PORTS;
+use super::members;
 use super::network::{Network, Ports};
 use crate::tls_init;
 
@@ -41,6 +45,8 @@ pub struct Options {
     pub zone: Option<String>,
     /// The options that the folder has recorded, or is to record.
     pub of_folder: Defaults,
+    /// The value of `cluster-seeds` for the members.
+    seeds: Option<String>,
     defaults: Settings,
     given: Vec<String>,
 }
@@ -102,9 +108,34 @@ impl Options {
             makes_certificates,
             zone,
             of_folder,
+            seeds: None,
             defaults,
             given,
         })
+    }
+
+    /// Lets a node that has lost its files find the others again. Seeds need the secret as an option, so it is read from the nodes' files.
+    pub fn give_seeds(&mut self, nodes: u16) -> Result<(), String> {
+        let (mut seeds, mut secrets) = (Vec::new(), BTreeSet::new());
+        for index in 0..nodes {
+            let ports = self.network.ports(index)?;
+            if !members::is_removed(&self.nodes_conf(ports)) {
+                seeds.push(SocketAddr::new(self.network.host, ports.name()).to_string());
+                secrets.extend(stored_secret(&self.node_config(index, "zone")?));
+            }
+        }
+        if self.config.cluster_secret.is_empty() {
+            // Nodes that differ in their secret need `larder cluster settings keep`, which an option would hinder.
+            let Some(secret) = secrets.pop_first().filter(|_| secrets.is_empty()) else {
+                return Ok(());
+            };
+            self.defaults.push(("cluster-secret", secret));
+            if self.config.cluster_require_secret == SecretRequirement::Auto {
+                self.defaults.push(("cluster-require-secret", "no".to_owned()));
+            }
+        }
+        self.seeds = Some(seeds.join(" ")).filter(|_| self.config.cluster_seeds.is_empty());
+        Ok(())
     }
 
     /// Refuses options with which no replica would link to its primary in no-loss mode.
@@ -160,6 +191,8 @@ impl Options {
         own.extend(config.pidfile.as_deref().map(|path| ("pidfile", own_file(path))));
         own.extend(config.unixsocket.as_deref().map(|path| ("unixsocket", own_file(path))));
         own.extend(config.settings_file.as_deref().map(|path| ("settings-file", own_file(path))));
+        let is_member = !members::is_removed(&self.nodes_conf(ports));
+        own.extend(self.seeds.clone().filter(|_| is_member).map(|seeds| ("cluster-seeds", seeds)));
         own.extend(self.network.port_options(index)?);
         own.extend(self.network.extra_port_options(index));
         let on_stop = ["--shutdown-on-sigint", "now"].into_iter().chain(on_stop).map(str::to_owned);

@@ -12,11 +12,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
+use larder_cluster::nodes_conf::NodeLine;
 use larder_server::startup::launcher::{self, Report};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::folder;
 use super::layout::Node;
+use super::members;
 use super::options::Options;
 use super::record::Claim;
 
@@ -39,7 +40,7 @@ pub struct Process {
     pub log: PathBuf,
     /// Whether it was outside the cluster when it last started or exited.
     pub is_removed: bool,
-    /// Whether it has last started without its cluster configuration, and so outside the cluster.
+    /// Whether it has last started without its cluster configuration.
     pub has_lost_files: bool,
     launch: Launch,
     child: Child,
@@ -74,7 +75,7 @@ impl Process {
             output: home.join("log"),
         };
         let has_lost_files = !launch.nodes_conf.exists();
-        let is_removed = has_lost_files || folder::is_removed(&launch.nodes_conf);
+        let is_removed = members::is_removed(&launch.nodes_conf);
         let (child, socket) =
             launch.write_config().and_then(|()| launch.spawn()).map_err(failed)?;
         Ok(Process {
@@ -106,6 +107,14 @@ impl Process {
         Ok(())
     }
 
+    /// The members that it knows and that are none of these `nodes`.
+    pub fn other_members(&self, nodes: &[Process]) -> Vec<NodeLine> {
+        members::others(
+            &self.launch.nodes_conf,
+            &nodes.iter().flat_map(|it| it.ports).collect::<Vec<_>>(),
+        )
+    }
+
     pub fn is_running(&self) -> bool {
         !self.has_exited
     }
@@ -124,7 +133,7 @@ impl Process {
         }
         let status = self.child.try_wait().ok()??;
         self.has_exited = true;
-        self.is_removed = folder::is_removed(&self.launch.nodes_conf);
+        self.is_removed = members::is_removed(&self.launch.nodes_conf);
         Some(status)
     }
 

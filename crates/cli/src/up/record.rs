@@ -29,6 +29,8 @@ pub struct Record {
     pub nodes: Vec<Node>,
     /// The options with which a tool connects, if the nodes take only TLS.
     pub tls_options: Vec<String>,
+    /// Some shard did not serve when the nodes had started.
+    pub is_down: bool,
     /// The network in which the addresses are valid.
     network: String,
     /// Why it has failed, once it has ended.
@@ -76,15 +78,25 @@ impl Claim {
         })
     }
 
-    /// Tells the tools that the cluster serves. One on the default ports is also found from other directories.
-    pub fn publish(&self, nodes: Vec<Node>, tls_options: Vec<String>) -> Result<(), String> {
+    /// Tells the tools where the cluster runs. One on the default ports is also found from other directories.
+    pub fn publish(
+        &self,
+        nodes: Vec<Node>,
+        tls_options: Vec<String>,
+        serves: bool,
+    ) -> Result<(), String> {
         if nodes.iter().any(|node| node.address.ends_with(&format!(":{FIRST_PORT}"))) {
             let _ = fs::remove_file(default_link());
             let _ = symlink(&self.folder, default_link());
         }
-        self.write(&Record { nodes, tls_options, network: network(), failure: None }).map_err(
-            |error| format!("Can't write {RECORD_FILE} in {}: {error}", self.folder.display()),
-        )
+        self.write(&Record {
+            nodes,
+            tls_options,
+            is_down: !serves,
+            network: network(),
+            failure: None,
+        })
+        .map_err(|error| format!("Can't write {RECORD_FILE} in {}: {error}", self.folder.display()))
     }
 
     /// Whether the record has been deleted, so that no tool can find the cluster any more. Moving the folder does not count.

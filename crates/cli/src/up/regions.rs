@@ -197,25 +197,30 @@ fn serve(
             nodes.push(Process::start(index, node, options)?);
         }
     }
+    let mut outages = String::new();
     for Region { options, nodes, .. } in regions.iter_mut() {
-        watch::until_ready(nodes, options, ended)?;
+        if !watch::until_ready(nodes, options, ended)? {
+            outages += &watch::about_outage(nodes, options)?;
+        }
     }
     let [first, second, ..] = &*regions else { return Ok(()) };
     let supervisor = Supervisor::find(first.options.config.supervised);
     if !ended.load(Ordering::Acquire) {
         for Region { name, options, nodes, .. } in regions.iter() {
             say(&format!("{name}:"));
-            watch::show(nodes, options)?;
+            watch::show(nodes, options);
         }
         say(&memory::describe(regions.iter().flat_map(|region| &region.nodes)));
         say(&format!(
             "{}\n{}",
             super::describe_ports(&first.layout, &first.options, super::first_member(&first.nodes)),
-            advice(first, second, group)?
+            if outages.is_empty() { advice(first, second, group)? } else { outages.clone() }
         ));
         say(&background::how_to_stop(&wanted.folder, wanted.detach));
-        super::publish(claim, &first.nodes, &first.options)?;
-        supervisor.ready();
+        super::publish(claim, &first.nodes, &first.options, outages.is_empty())?;
+        if outages.is_empty() {
+            supervisor.ready();
+        }
         let mut results = vec![Ok(()); regions.len()];
         std::thread::scope(|scope| {
             for (Region { options, nodes, .. }, result) in regions.iter_mut().zip(&mut results) {

@@ -4,6 +4,9 @@ use std::process::ExitStatus;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use larder_admin::{Address, Connection};
+use larder_base::Slot;
+use larder_cluster::nodes_conf::NodeLine;
 use larder_server::startup::launcher::{Report, Role};
 
 use super::options::Options;
@@ -13,6 +16,9 @@ use super::restarts::{DEATHS_MAX, Restarts};
 const LOOK: Duration = Duration::from_millis(50);
 /// How long the nodes may take to serve once all have loaded their data, besides the time of an election.
 const AGREEMENT_MAX: Duration = Duration::from_secs(30);
+/// The same after a loss of files, when a shard may never serve again.
+const LOSS_WAIT: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a cluster that serves waits for its replicas before it is called ready.
 const SYNC_MAX: Duration = Duration::from_secs(5);
 
@@ -20,7 +26,7 @@ const SYNC_MAX: Duration = Duration::from_secs(5);
 const FAILOVER_WAIT_MIN: Duration = Duration::from_secs(10);
 const FAILOVER_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Waits until all nodes serve, or until `ended` is set.
+/// Waits until all nodes serve, or until `ended` is set. Returns false if a shard stays down because nodes or their files are gone.
 ///
 /// # Errors
 /// A node has exited, or the time is over.
@@ -28,10 +34,13 @@ pub fn until_ready(
     nodes: &mut [Process],
     options: &Options,
     ended: &AtomicBool,
-) -> Result<(), String> {
+) -> Result<bool, String> {
     let election = Duration::from_millis(options.config.cluster_node_timeout).saturating_mul(4);
-    let has_loss = nodes.iter().any(|node| node.has_lost_files);
-    let patience = if has_loss { election } else { AGREEMENT_MAX.saturating_add(election) };
+    let has_loss =
+        nodes.iter().any(|node| node.has_lost_files) || !absent_members(nodes).is_empty();
+    // A replica that has restarted waits for up to four node timeouts before it takes over.
+    let patience =
+        if has_loss { election + LOSS_WAIT } else { AGREEMENT_MAX.saturating_add(election) };
     let (mut loaded, mut serving) = (None, None);
     while !ended.load(Ordering::Acquire) {
         for node in nodes.iter_mut() {
@@ -43,13 +52,17 @@ pub fn until_ready(
         let is_down = |node: &&Process| {
             !node.report.as_ref().is_some_and(|report| report.serves || node.is_removed)
         };
-        if let Some(node) = nodes.iter().find(is_down) {
+        if let Some(node) = nodes
+            .iter()
+            .find(is_down)
+            .or_else(|| nodes.first().filter(|_| !covers_all_slots(nodes)))
+        {
             if nodes.iter().all(|node| node.report.is_some())
                 && loaded.get_or_insert_with(Instant::now).elapsed() > patience
             {
                 if has_loss {
                     // The others need `larder cluster fix`, for which they must run.
-                    break;
+                    return Ok(covers_all_slots(nodes));
                 }
                 let (address, log) = (node.address, node.log.display());
                 let reason = node.last_warning("").unwrap_or_default();
@@ -62,14 +75,64 @@ pub fn until_ready(
         }
         std::thread::sleep(LOOK);
     }
-    Ok(())
+    Ok(true)
+}
+
+/// The members that `larder up` has not started, each with whether it accepts connections.
+fn other_members(nodes: &[Process]) -> Vec<(NodeLine, bool)> {
+    let member = nodes.iter().find(|node| !node.is_removed && !node.has_lost_files);
+    let listens = |line: &NodeLine| {
+        let address = Address::new(&line.host, line.bus_port);
+        Connection::connect(&address, PROBE_TIMEOUT).is_ok()
+    };
+    let lines = member.map(|node| node.other_members(nodes)).unwrap_or_default();
+    lines.into_iter().map(|line| (line.clone(), listens(&line))).collect()
+}
+
+fn absent_members(nodes: &[Process]) -> Vec<NodeLine> {
+    other_members(nodes).into_iter().filter(|(_, listens)| !listens).map(|(line, _)| line).collect()
+}
+
+/// Whether every slot has a primary that serves. A node's own report leaves out the other shards.
+fn covers_all_slots(nodes: &[Process]) -> bool {
+    let reports =
+        nodes.iter().filter_map(|node| node.report.as_ref()).filter(|report| report.serves);
+    let ranges = reports.flat_map(|report| match &report.role {
+        Role::Primary { slots } => slots.split_whitespace(),
+        Role::Replica { .. } => "".split_whitespace(),
+    });
+    let size = |range: &str| {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        Some(last.parse::<usize>().ok()?.checked_sub(first.parse().ok()?)? + 1)
+    };
+    let own: usize = ranges.filter_map(size).sum();
+    let elsewhere = || {
+        other_members(nodes).into_iter().filter(|it| it.1).map(|it| it.0.slots.len()).sum::<usize>()
+    };
+    own >= Slot::COUNT || own + elsewhere() >= Slot::COUNT
+}
+
+/// Says what to do about a shard that stays down.
+pub fn about_outage(nodes: &[Process], options: &Options) -> Result<String, String> {
+    let member =
+        nodes.iter().find(|node| !node.is_removed && !node.has_lost_files).or(nodes.first());
+    let address = member.map(|node| node.address.to_string());
+    let to =
+        Vec::from_iter(address.into_iter().chain(super::tls_options(&options.folder, options)?))
+            .join(" ");
+    Ok(format!(
+        "\nThe cluster is DOWN, because a shard has no node with its data. The nodes keep running. Stop them and put the lost files back, \
+         or give up what is lost:\n\n    larder cluster fix {to} --accept-loss\n"
+    ))
 }
 
 /// Lists the nodes with their roles, and says why replicas are not in sync.
-pub fn show(nodes: &[Process], options: &Options) -> Result<(), String> {
+pub fn show(nodes: &[Process], options: &Options) {
     for node in nodes {
         let role = match role(node) {
-            _ if node.has_lost_files => "without its files".to_owned(),
+            Some(Role::Primary { slots }) if slots.is_empty() && node.has_lost_files => {
+                "without its files".to_owned()
+            }
             _ if node.is_removed => "removed from the cluster".to_owned(),
             Some(Role::Primary { slots }) if slots.is_empty() => "primary without slots".to_owned(),
             Some(Role::Primary { slots }) => format!("primary, slots {slots}"),
@@ -81,7 +144,12 @@ pub fn show(nodes: &[Process], options: &Options) -> Result<(), String> {
         say(&format!("  {}  {}  {role}", node.address, node.zone));
     }
     for node in nodes.iter().filter(|node| node.has_lost_files) {
-        tell_loss(node, nodes, options)?;
+        tell_loss(node);
+    }
+    for NodeLine { host, port, .. } in absent_members(nodes) {
+        say(&format!(
+            "\nWARNING: the member {host}:{port} is not running. If it has lost its folder, create an empty one named {port}, and run larder up again."
+        ));
     }
     for about in ["is not loaded, because", "until you delete it"] {
         if let Some(text) = nodes.iter().find_map(|node| node.last_warning(about)) {
@@ -98,26 +166,13 @@ pub fn show(nodes: &[Process], options: &Options) -> Result<(), String> {
             );
         }
     }
-    Ok(())
 }
 
-/// Says how a node that has lost its files gets back into the cluster.
-fn tell_loss(lost: &Process, nodes: &[Process], options: &Options) -> Result<(), String> {
-    let is_member = |node: &&Process| !node.is_removed && !node.has_lost_files;
-    let Some(member) = nodes.iter().find(is_member) else { return Ok(()) };
-    let (address, member) = (lost.address, member.address);
-    let to = [vec![member.to_string()], super::tls_options(&options.folder, options)?]
-        .concat()
-        .join(" ");
+fn tell_loss(lost: &Process) {
     say(&format!(
-        "\nWARNING: {address} has lost its files, and runs outside the cluster. If no other node could take over, the cluster is down. \
-         Then begin with this command, and follow its advice:\n\n    \
-         larder cluster fix {to} --accept-loss\n\n\
-         To bring the node back, add it, and remove its former ID if `larder cluster status` still lists that:\n\n    \
-         larder cluster add {to} {address} --replica-of {member}\n    \
-         larder cluster remove {to} ID"
+        "\nWARNING: {} has lost its files. It finds the cluster again, and gets the data from its shard if a copy is left.",
+        lost.address
     ));
-    Ok(())
 }
 
 /// What is known of one node between two looks.
@@ -179,7 +234,7 @@ pub fn supervise(
             }
         }
         for node in nodes.iter().filter(|it| it.has_lost_files && restarted.contains(&it.address)) {
-            tell_loss(node, nodes, options)?;
+            tell_loss(node);
         }
         let is_dead = |it: &Watched| it.restarts.is_planned() && !it.was_orderly;
         if !nodes.iter().any(Process::is_running) && !watched.iter().any(is_dead) {
