@@ -14,7 +14,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use larder_admin::operation::{
-    self, AddOptions, CreateOptions, NodeLogin, Outcome, Promotion, RestartOptions, Session,
+    self, AddOptions, CreateOptions, Harm, NodeLogin, Outcome, Promotion, RestartOptions, Session,
 };
 use larder_admin::plan::FailoverMode;
 use larder_admin::{Access, Address, Pool};
@@ -211,15 +211,21 @@ struct Failover {
     /// Like --force, and hold no election, because most primaries are gone
     #[arg(long)]
     takeover: bool,
+    /// Promote a replica that has dropped writes, because it lacks their module
+    #[arg(long)]
+    accept_loss: bool,
 }
 
 #[derive(Args)]
 struct Fix {
     #[command(flatten)]
     target: Target,
-    /// Give up the keys of shards that have no node left, or in no-loss mode the writes that no node has
+    /// Give up the writes or keys that only the missing nodes have, or accept data that is marked as incomplete
     #[arg(long)]
     accept_loss: bool,
+    /// An empty node that is no member yet, to take the place of a lost shard; may be repeated
+    #[arg(long = "with", value_name = "NODE")]
+    spare: Vec<Address>,
 }
 
 #[derive(Args)]
@@ -268,15 +274,22 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             access.and_then(|access| {
                 target.conduct.run(access, &target.address, |session| {
                     session.options.key_by_key = moves.key_by_key;
-                    session.options.allows_cross_slot = *allow_crossslot;
-                    session.options.allows_small_replica = sizes.allow_small_replica;
+                    session.accept(Harm::CrossSlot, *allow_crossslot);
+                    session.accept(Harm::SmallReplica, sizes.allow_small_replica);
                     operation::rebalance(session)
                 })
             })
         }
         Action::Failover(failover) => access.and_then(|access| failover.run(access)),
-        Action::Fix(Fix { target, accept_loss }) => access.and_then(|access| {
-            target.conduct.run(access, &target.address, |it| operation::fix(it, *accept_loss))
+        Action::Fix(Fix { target, accept_loss, spare }) => access.and_then(|access| {
+            target.conduct.run_with(
+                pool_for_new_nodes(access, &arguments.login)?,
+                &target.address,
+                |session| {
+                    session.accept(Harm::Loss, *accept_loss);
+                    operation::fix(session, spare)
+                },
+            )
         }),
         Action::Restart(restart) => access.and_then(|access| restart.run(access)),
         Action::Shutdown(target) => access.and_then(|access| target.shut_down(access)),
@@ -331,7 +344,7 @@ impl Create {
     fn run(&self, access: Access) -> Result<(), String> {
         let seed = self.addresses.first().ok_or("Name at least one node.")?;
         self.conduct.run(access, seed, |session| {
-            session.options.allows_small_replica = self.sizes.allow_small_replica;
+            session.accept(Harm::SmallReplica, self.sizes.allow_small_replica);
             let replicas = self.replicas.map(usize::from);
             let (allows_risk, no_loss, no_keepers) =
                 (self.allow_risk, self.no_loss, self.no_keepers);
@@ -353,8 +366,8 @@ impl Add {
         let login = NodeLogin { user: self.node_user.clone(), password };
         self.target.conduct.run_with(pool, &self.target.address, |session| {
             session.options.key_by_key = self.moves.key_by_key;
-            session.options.allows_small_replica = self.sizes.allow_small_replica;
-            session.options.allows_cross_slot = self.allow_crossslot;
+            session.accept(Harm::SmallReplica, self.sizes.allow_small_replica);
+            session.accept(Harm::CrossSlot, self.allow_crossslot);
             operation::add(session, &self.new, &AddOptions { replicas, replica_of, login })
         })
     }
@@ -364,7 +377,7 @@ impl Remove {
     fn run(&self, access: Access) -> Result<(), String> {
         self.target.conduct.run(access, &self.target.address, |session| {
             session.options.key_by_key = self.moves.key_by_key;
-            session.options.allows_small_replica = self.sizes.allow_small_replica;
+            session.accept(Harm::SmallReplica, self.sizes.allow_small_replica);
             operation::remove(session, &self.old, self.shards.map(usize::from))
         })
     }
@@ -383,7 +396,10 @@ impl Failover {
             (false, true) => FailoverMode::Force,
             (false, false) => FailoverMode::Coordinated,
         };
-        conduct.run(access, address, |session| operation::failover(session, &promotion, mode))
+        conduct.run(access, address, |session| {
+            session.accept(Harm::Loss, self.accept_loss);
+            operation::failover(session, &promotion, mode)
+        })
     }
 }
 

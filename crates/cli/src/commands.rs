@@ -9,7 +9,7 @@ use clap::{CommandFactory, Parser};
 use crate::{address, complain};
 use crate::{
     check, cli, cluster, discard_aof, finish, geo, import, init, keys, manual, memcached, proxy,
-    tls_init, top, up, why,
+    reset_password, tls_init, top, up, why,
 };
 
 const HELP: &str = "{usage-heading} {usage}\n\n{about-with-newline}\n{all-args}{after-help}";
@@ -52,6 +52,8 @@ enum Command {
     Check(check::Arguments),
     /// Delete an append-only file that a node has set aside after a failover
     DiscardAof(discard_aof::Arguments),
+    /// Give a user a new password if no administrator can log in
+    ResetPassword(reset_password::Arguments),
     /// Create a CA and certificates for trying out TLS
     TlsInit(tls_init::Arguments),
     /// Print completions for a shell
@@ -137,6 +139,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
         Command::Why(arguments) => finish(why::run(&arguments)),
         Command::Import(arguments) => import::import(&arguments),
         Command::Compare(arguments) => import::compare(&arguments),
+        Command::ResetPassword(arguments) => finish(reset_password::run(&arguments)),
         Command::Check(arguments) => check::run(&arguments),
         Command::DiscardAof(arguments) => finish(discard_aof::run(&arguments)),
         Command::TlsInit(arguments) => finish(tls_init::run(&arguments)),

@@ -30,6 +30,7 @@ mod pieces;
 mod profile;
 mod proxy;
 mod recommended;
+mod reset_password;
 mod tls_init;
 mod top;
 mod topics;

@@ -1,4 +1,4 @@
-//! `rebalance`, `failover` and `fix`: the commands that change slots and roles among the present members. It must never give
+//! `rebalance`, `failover` and the repairs of `fix`, which change slots and roles among the present members. It must never give
 //! up data unless the operator has said so.
 
 use std::collections::BTreeMap;
@@ -8,10 +8,13 @@ use larder_base::Slot;
 use larder_cluster::layout::{Health, Layout, Node};
 use larder_cluster::{NodeId, SlotSet};
 
+use super::consent::{Harm, Risk};
 use super::failure::Failure;
+use super::lost_shards::has_no_copy;
 use super::session::{Outcome, Plan, Session};
 use super::settings::joining;
 use super::{conditions, first_split, keepers, measure, steps, weighing};
+use crate::module_types;
 use crate::plan::{self, Basis, Draft, FailoverMode, Step, Weights};
 use crate::survey::Survey;
 
@@ -92,10 +95,22 @@ pub fn failover(
     }
     joining::require_settings(session, heir)?;
     require_possible(session, session.primary_of(heir)?, mode)?;
+    let unreadable = module_types::unreadable(session.survey());
+    let unreadable =
+        unreadable.iter().filter(|it| it.nodes.contains(&heir)).flat_map(|it| &it.names);
+    let risks = unreadable.map(|kind| {
+        let problem = format!(
+            "Replica {} cannot read {kind}, so it may lack those keys.",
+            session.layout().name(heir)
+        );
+        Risk::of_all(Harm::Loss, Vec::new(), problem).unless("Promote another replica.")
+    });
+    let dropped = session.require_consent(risks)?;
     let mut draft = Draft::new(session.layout().clone());
     draft.layout.node_mut(heir).into_iter().for_each(|node| node.health = Health::Up);
     draft.push(Step::FailOver(heir, mode));
     let mut plan = steps::plan_of(session.layout(), &draft);
+    plan.warnings.extend(dropped);
     if mode != FailoverMode::Coordinated && !session.layout().is_no_loss {
         plan.warnings.insert(0, "Writes that the replica has not received are lost.".to_owned());
     }
@@ -118,9 +133,6 @@ pub fn failover(
 fn heir_of(session: &Session, primary: NodeId) -> Result<NodeId, Failure> {
     let advice = if conditions::silence(session.survey(), primary).is_none() {
         "Give it one with `larder cluster add --replica-of`."
-    } else if session.layout().has_keepers() {
-        "Start a node of its shard. If all are gone for good, start empty nodes in their place, and run `larder cluster apply` \
-         with --accept-loss."
     } else {
         "Start a node of its shard, or give the shard up with `larder cluster fix --accept-loss`."
     };
@@ -146,13 +158,9 @@ fn require_possible(session: &Session, primary: NodeId, mode: FailoverMode) -> R
 }
 
 /// Closes open slots, covers slots without an owner, introduces members that do not know each other, and forgets nodes whose
-/// address has gone to another. With `accepts_loss`, it also gives up the data of shards that have no node left, and overrides
-/// keepers that have lost their majority.
-///
-/// # Errors
-/// A shard is down, or a step fails.
-pub fn fix(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failure> {
-    session.require_cluster()?;
+/// address has gone to another. With consent, it also gives up the data of shards that have no node left, and overrides keepers that
+/// have lost their majority.
+pub(super) fn fix_members(session: &mut Session) -> Result<Outcome, Failure> {
     session.lock()?;
     steps::settle(session)?;
     if session.layout().owners().next().is_none() {
@@ -161,18 +169,21 @@ pub fn fix(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failure
     }
     let tasks = Vec::from_iter(joining::supply_members(session)?);
     let supplied = session.execute(&Plan { tasks, warnings: Vec::new() })?;
-    if accepts_loss && keepers::require_majority(session.layout()).is_err() {
-        return keepers::replace_lost(session, |session| fix_slots(session, true));
+    if let Err(refusal) = keepers::require_majority(session.layout()) {
+        // The refusal has the warning that must come with this flag.
+        session.require_consent([Risk::of_all(Harm::Loss, Vec::new(), "")]).map_err(|_| refusal)?;
+        return keepers::replace_lost(session, fix_slots);
     }
-    fix_slots(session, accepts_loss)
+    fix_slots(session)
         .map(|outcome| if outcome == Outcome::NothingToDo { supplied } else { outcome })
 }
 
-fn fix_slots(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failure> {
+fn fix_slots(session: &mut Session) -> Result<Outcome, Failure> {
+    let accepts_loss = session.options.consents.has(Harm::Loss);
     if session.layout().has_keepers() && conditions::serving(session.survey()).is_some() {
-        return keepers::revive_shards(session, accepts_loss);
+        return keepers::revive_shards(session);
     }
-    let lost = lost_shards(session, accepts_loss)?;
+    let lost = lost_shards(session)?;
     if !accepts_loss {
         steps::require_open_moves_answer(session)?;
     }
@@ -212,7 +223,7 @@ fn fix_slots(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failu
         _ => all,
     });
     // Keys move only in a cluster that serves, so all other slots get their owners first.
-    cover_slots(session, &mut draft, &completed, accepts_loss)?;
+    cover_slots(session, &mut draft, &completed)?;
     completions.into_iter().chain(closings).for_each(|step| draft.push(step));
     for node in draft
         .layout
@@ -269,38 +280,29 @@ fn has_majority(layout: &Layout) -> bool {
     layout.lost_majority().is_none()
 }
 
-/// The primaries of the shards in which no node answers.
-fn lost_shards(session: &Session, accepts_loss: bool) -> Result<Vec<NodeId>, Failure> {
-    let (layout, seed) = (session.layout(), session.seed());
-    let flag = if has_majority(layout) { "--force" } else { "--takeover" };
-    let mut lost = Vec::new();
+/// The primaries of the shards in which no node has data. Giving them up needs consent.
+fn lost_shards(session: &Session) -> Result<Vec<NodeId>, Failure> {
+    let (survey, layout) = (session.survey(), session.layout());
+    let (mut lost, mut risks) = (Vec::new(), Vec::new());
     for owner in layout.owners() {
-        let Some(problem) = conditions::silence(session.survey(), owner.id) else { continue };
-        let failure = Failure::new(format!("{problem} It is the primary of a shard."));
-        match plan::best_heir(layout, owner.id, &[]).map(|heir| layout.name(heir)) {
-            Some(heir) => {
-                return Err(failure.advise(format!(
-                    "Start it, or promote its replica with `larder cluster failover {seed} {heir} {flag}`."
-                )));
-            }
-            None if accepts_loss => lost.push(owner.id),
-            None => {
-                return Err(failure.advise(
-                    "Start a node of that shard. If all are gone for good, --accept-loss gives their slots to the other shards, empty.",
-                ));
-            }
+        let Some(problem) = conditions::silence(survey, owner.id) else { continue };
+        if !layout.replicas_of(owner.id).all(|node| has_no_copy(survey, node)) {
+            return Err(Failure::passing(format!("{problem} No replica has taken over yet.")));
         }
+        let problem = format!(
+            "{problem} It is the primary of a shard, whose slots would go to the other shards, empty."
+        );
+        risks.push(
+            Risk::of_all(Harm::Loss, Vec::new(), problem)
+                .unless("Start a node of that shard, unless all are gone for good."),
+        );
+        lost.push(owner.id);
     }
-    Ok(lost)
+    session.require_consent(risks).map(|_| lost)
 }
 
 /// Plans an owner for each slot that no primary claims, except for the `moving` ones.
-fn cover_slots(
-    session: &mut Session,
-    draft: &mut Draft,
-    moving: &SlotSet,
-    accepts_loss: bool,
-) -> Result<(), Failure> {
+fn cover_slots(session: &mut Session, draft: &mut Draft, moving: &SlotSet) -> Result<(), Failure> {
     let primaries =
         draft.layout.nodes.iter().filter(|node| node.is_primary() && !node.health.is_down());
     let primaries: Vec<Node> = primaries.cloned().collect();
@@ -325,11 +327,13 @@ fn cover_slots(
         })?;
     }
     let is_found = holders.get(&Slot::HOME).is_some_and(|(is_unsharded, ..)| *is_unsharded);
-    if unassigned.contains(Slot::HOME) && !unsharded.is_empty() && !is_found && !accepts_loss {
-        return Err(Failure::new(format!(
-            "Slot 0 has no owner, and no primary that answers has keys of the unsharded databases ({unsharded})."
-        ))
-        .advise("Start the node that has them. To go on with those databases empty, add --accept-loss."));
+    if unassigned.contains(Slot::HOME) && !unsharded.is_empty() && !is_found {
+        let problem = format!(
+            "Slot 0 has no owner, and no primary that answers has keys of the unsharded databases ({unsharded}), which would be empty."
+        );
+        session
+            .require_consent([Risk::of_all(Harm::Loss, Vec::new(), problem)
+                .unless("Start the node that has them.")])?;
     }
     plan::assign_unowned(
         draft,

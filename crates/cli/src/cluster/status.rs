@@ -73,6 +73,12 @@ pub fn run(arguments: &Arguments, access: Result<Access, String>, login: &Login)
         say(&format!("{:#}", serde_json::json!(survey)));
     } else {
         say(&format!("{}\n{}{}", table(&survey), proxies(&survey), summary(&survey.layout)));
+        if survey.layout.verdict() == Verdict::Down && !survey.layout.is_standalone {
+            let address = &arguments.address;
+            say(&format!(
+                "If it stays down, run `larder cluster fix {address}`. It changes nothing that loses data without --accept-loss."
+            ));
+        }
         say(&match age::seconds(&survey) {
             Some(seconds) => format!("The last backup is {} old.", age::text(seconds)),
             None => "No backup is recorded.".to_owned(),

@@ -63,7 +63,9 @@ fn a_failed_primary_is_named_without_its_consequences() {
     layout.nodes[0].health = Health::Failed;
     layout.nodes[1].health = Health::Unready;
     assert_eq!(layout.verdict(), Verdict::Down);
-    assert_eq!(sentences(&layout), ["Primary 127.0.0.1:7000 of slots 0-5460 does not answer."]);
+    let [sentence] = &sentences(&layout)[..] else { panic!("one finding") };
+    assert!(sentence.starts_with("Primary 127.0.0.1:7000 of slots 0-5460 does not answer."));
+    assert!(sentence.ends_with("`larder cluster fix 127.0.0.1:7001 --accept-loss`."), "{sentence}");
 }
 
 #[test]

@@ -383,6 +383,8 @@ impl Bus {
                 server.node().exclusively(|_| crate::durability::region_state::leave(&*server));
                 // Only a reset leaves the region, and with it the cluster that was backed up.
                 server.durability().last_backup.forget(&server.node().config().dbfilename);
+                // A mark that stays is reported, and `larder cluster fix` then shows the error.
+                let _ = server.durability().incomplete.clear(&server.node().config().dbfilename);
                 held_settings::observe(&*server);
                 server.discard_settings();
             }

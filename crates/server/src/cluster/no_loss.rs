@@ -25,6 +25,11 @@ impl Cluster {
         self.core.lock().as_ref().is_some_and(Core::has_keepers)
     }
 
+    /// The node that is switching the keepers on, while this one waits for it.
+    pub fn awaited_founder(&self) -> Option<larder_cluster::NodeId> {
+        self.core.lock().as_ref()?.awaited_founder()
+    }
+
     /// The state of keepers and no-loss mode; `None` while keepers are off.
     pub fn roster_status(&self) -> Option<RosterStatus> {
         self.core.lock().as_ref()?.roster_status()

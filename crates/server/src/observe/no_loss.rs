@@ -17,6 +17,16 @@ pub const NO_LOSS: &[Metric] = &[
     Metric::text("cluster_keepers", "The IDs of the keepers.", |s| {
         of_roster(s, |roster| list(&roster.keepers))
     }),
+    Metric::text(
+        "cluster_keepers_founder",
+        "The ID of the node that is switching the keepers on, while this node waits for it.",
+        |s| {
+            s.server
+                .cluster
+                .awaited_founder()
+                .map_or(Value::Absent, |id| Value::Text(id.to_string()))
+        },
+    ),
     Metric::gauge("cluster_is_keeper", Flag, "Whether this node is a keeper.", |s| {
         let me = s.server.cluster.table().myself().map(|node| node.id);
         of_roster(s, |roster| Count(me.is_some_and(|me| roster.keepers.contains(&me)).into()))

@@ -20,14 +20,14 @@ pub(super) const KINDS: &[Kind] = &[
         name: "no_majority",
         verdict: Verdict::Down,
         meaning: "Too few keepers answer, or too few primaries in a cluster without keepers. No failover is possible.",
-        cure: "Start the missing nodes. If they are gone for good, see [Recovery](../operate/recovery.md).",
+        cure: "Start the missing nodes. If they are gone for good, run `larder cluster fix`, as [Recovery](../operate/recovery.md) describes.",
         find: Find::Once(Layout::lost_majority),
     },
     Kind {
         name: "shard_down",
         verdict: Verdict::Down,
         meaning: "A primary does not answer, is loading or refuses requests, and no replica has taken over.",
-        cure: "Wait for the failover or the load. If the shard stays down, start its nodes, and read the log of a replica.",
+        cure: "Wait for the failover or the load. If the shard stays down, start its nodes, or run `larder cluster fix`.",
         find: Find::Many(|layout| {
             let down = layout
                 .owners()
@@ -217,14 +217,36 @@ impl Layout {
         Some(format!("No majority of the {} answers: {held} of {of}.{advice}", self.voters_name()))
     }
 
-    /// The sentence of the finding `shard_down` for a primary.
+    /// The sentences of the finding `shard_down` for a primary: its state, and what `fix` would do.
+    fn shard_down(&self, id: NodeId) -> String {
+        let state = self.shard_state(id);
+        let answers = |node: &&Node| !node.health.is_down() && node.health != Health::Unknown;
+        let is_gone = self.node(id).is_some_and(|node| node.health.is_down() && !is_loading(node));
+        let Some(seed) = self.nodes.iter().find(answers).filter(|_| !self.is_standalone) else {
+            return state;
+        };
+        let fix = format!("`larder cluster fix {} --accept-loss`", seed.name());
+        match self.replicas_of(id).find(answers) {
+            None if is_gone => format!(
+                "{state} No node of its shard answers. Start one with its files, or give up its keys with {fix}."
+            ),
+            _ if self.lacks_members(id) => {
+                format!("{state} Start one that has, or give up the missing writes with {fix}.")
+            }
+            Some(_) if is_gone => format!(
+                "{state} If no replica takes over, start it, or give up its latest writes with {fix}."
+            ),
+            _ => state,
+        }
+    }
+
+    /// Says why a primary does not serve.
     #[must_use]
-    pub fn shard_down(&self, id: NodeId) -> String {
+    pub fn shard_state(&self, id: NodeId) -> String {
         let node = self.node(id);
         let state = match node.is_some_and(|node| node.health == Health::Unready) {
             _ if self.lacks_members(id) => {
-                "does not serve, and no node that answers has all its acknowledged writes. Start one that has, or give up the \
-             missing writes with `larder cluster fix --accept-loss`"
+                "does not serve, and no node that answers has all its acknowledged writes"
             }
             true => "is loading or refuses requests",
             false => "does not answer",

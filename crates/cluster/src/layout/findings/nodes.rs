@@ -9,6 +9,19 @@ const CERTIFICATE_DAYS_MIN: u64 = 30;
 
 pub(super) const KINDS: &[Kind] = &[
     Kind {
+        name: "data_incomplete",
+        verdict: Verdict::AtRisk,
+        meaning: "A restore or an import is running, or was interrupted, so keys are missing. No backup replaces another meanwhile.",
+        cure: "Run that command again to its end. `larder cluster fix --accept-loss` accepts the data as it is.",
+        find: Find::SharedField("data_incomplete", |nodes, reason| {
+            format!(
+                "The data of {nodes} is incomplete, because {} has not ended. If it was interrupted, run it again, or accept the \
+                 data as it is with `larder cluster fix --accept-loss`.",
+                reason.replace(char::is_control, " ")
+            )
+        }),
+    },
+    Kind {
         name: "node_full",
         verdict: Verdict::AtRisk,
         meaning: "A primary has reached `maxmemory` and has no key that it may evict, so it refuses writes.",
@@ -36,6 +49,19 @@ pub(super) const KINDS: &[Kind] = &[
                     unevictable(node)
                 )
             })
+        }),
+    },
+    Kind {
+        name: "share_exceeded",
+        verdict: Verdict::AtRisk,
+        meaning: "A key group has more than its share of the memory, so a full cache evicts its keys. The built-in group `sessions` has half.",
+        cure: "Store sessions only when they hold data, shorten their TTL, raise `maxmemory`, or give the group a larger share.",
+        find: Find::SharedField("key_groups_over_share_names", |nodes, groups| {
+            format!(
+                "The key group {} has exceeded its share of the memory on {nodes}, so a full cache evicts its least used keys. \
+                 Store fewer of them or shorten their TTL, raise maxmemory, or give the group a larger share with keep=N%.",
+                groups.replace(',', " and ").escape_debug()
+            )
         }),
     },
     Kind {

@@ -31,6 +31,12 @@ impl Core {
         self.authority() == Authority::Roster
     }
 
+    /// The node that is switching the keepers on, while this one waits for it.
+    #[must_use]
+    pub fn awaited_founder(&self) -> Option<crate::NodeId> {
+        self.keepers.agent.founder().filter(|_| self.authority() == Authority::Nobody)
+    }
+
     /// Whether this node's shard is in no-loss mode. Any member may then take over, so offsets and the age of data decide
     /// nothing.
     #[must_use]

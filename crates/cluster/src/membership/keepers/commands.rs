@@ -149,8 +149,8 @@ impl Core {
     fn why_bound(&self) -> String {
         let founder = self.keepers.agent.founder().map(|id| self.title_of(id)).unwrap_or_default();
         format!(
-            "Node {founder} is switching keepers on. Try again. If that node is gone for good, send CLUSTER KEEPERS OFF to every \
-             other node"
+            "Node {founder} is switching keepers on. Try again. If that node is gone for good, run \
+             'larder cluster fix --accept-loss'"
         )
     }
 

@@ -8,6 +8,7 @@ pub mod conflicts;
 pub mod databases;
 pub mod indexes;
 pub mod options;
+pub mod reset;
 pub mod start;
 pub mod users;
 

@@ -102,6 +102,13 @@ impl FirstSettings {
     }
 }
 
+/// The cluster's secret in the settings file of a node, if it has one.
+#[must_use]
+pub fn stored_secret(config: &Config) -> Option<String> {
+    let bytes = std::fs::read(Path::new(&config.dir).join(file_of(config))).ok()?;
+    String::from_utf8(Stored::decode(&bytes).ok()?.secret?.reveal().to_vec()).ok()
+}
+
 /// Nodes that share a folder have different cluster configuration files, and need different settings files too.
 pub fn file_of(config: &Config) -> PathBuf {
     match &config.settings_file {
