@@ -69,7 +69,7 @@ fn a_file_adds_groups_and_its_consent_covers_only_what_it_names() {
 #[ignore = "needs several servers"]
 fn a_failover_to_a_replica_that_may_have_dropped_writes_needs_consent() {
     let primary = larder().start();
-    let replica = Setup::peer(Peer::Valkey).start_replica_of(&primary);
+    let replica = Setup::peer(Peer::Valkey91).start_replica_of(&primary);
     primary.ask("JSON.SET document $ 1");
     let failover = format!("FAILOVER TO 127.0.0.1 {}", replica.port);
     for line in ["FAILOVER", &failover] {

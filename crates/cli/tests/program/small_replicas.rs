@@ -37,7 +37,11 @@ fn a_replica_that_is_too_small_needs_consent_once_and_is_a_finding() {
     let cured = declare(r#", "options": {"maxmemory": "12mb"}"#);
     assert!(!it.expect(&format!("{cured} --dry-run"), 0, &[]).contains("too small"));
 
-    let said = it.expect(&format!("{} --yes", declare(r#", "allowSmallReplica": true"#)), 0, &[]);
+    let said = it.expect(
+        &format!("{} --yes", declare(r#", "allowSmallReplica": ["replica=@1"]"#)),
+        0,
+        &[],
+    );
     assert!(said.contains("too small") && !said.contains("will evict"), "{said}");
     it.expect(&format!("{} --yes", declare("")), 0, &[]);
     it.expect("status @0 --json", 1, &["small_replica"]);

@@ -332,13 +332,12 @@ fn a_removed_node_stays_down_and_does_not_hinder_the_next_start() {
 
 #[test]
 #[ignore = "needs several servers"]
-fn a_primary_with_an_empty_folder_costs_no_data_and_comes_back_as_advised() {
+fn a_primary_with_an_empty_folder_costs_no_data_and_comes_back_by_itself() {
     let (folder, port) = (Folder::new("up-emptied"), free_ports(3));
     let options = format!("--port {port} --shards 1 --replicas 2");
     let up = Up::start(&folder, &options);
     up.wait_for_replica();
     let mut primary = Client::to(port);
-    let id = primary.ask("CLUSTER MYID").text();
     assert_eq!(primary.ask("SET key value"), "OK");
     assert_eq!(primary.ask("WAIT 2 0"), 2);
     up.stop();
@@ -348,15 +347,6 @@ fn a_primary_with_an_empty_folder_costs_no_data_and_comes_back_as_advised() {
 
     let up = Up::start(&folder, &options);
     assert!(up.output().contains(&format!("{port} has lost its files")), "{}", up.output());
-    let (new, member) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", port + 1));
-    assert_eq!(up.cli("dbsize"), "1", "the suggested command reaches a member");
-    for words in
-        [format!("add {member} {new} --replica-of {member}"), format!("remove {member} {id}")]
-    {
-        let mut tool = Command::new(PROGRAM);
-        let said = tool.arg("cluster").args(words.split(' ')).arg("--yes").output().unwrap();
-        assert!(said.status.success(), "{words}: {said:?}");
-    }
     for port in port..port + 3 {
         until("each node has the key", || Client::to(port).ask("DBSIZE") == 1);
     }
