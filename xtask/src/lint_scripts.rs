@@ -1,5 +1,5 @@
 //! `cargo xtask lint-scripts`: ruff and mypy for the Python of clients, examples and tests, eslint for all JavaScript, and tsc
-//! for the types of the status page and the Node library.
+//! for the types of the status page and the Node library. ruff also checks the format of the Python library.
 
 use std::process::Command;
 
@@ -15,6 +15,7 @@ pub fn run() -> Result<()> {
     let python = foreign::python(foreign::LINTS)?;
     for line in [
         "ruff check --quiet --no-cache clients examples tests",
+        "ruff format --diff --quiet --no-cache clients/python/larder_cache",
         // The examples' packages are installed elsewhere.
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports examples/cities examples/semantic-cache tests/memory tests/search tests/containers/chart.py tests/containers/lost_machine.py tests/containers/image.py tests/containers/published.py tests/containers/systemd.py",
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports tests/applications/growth.py tests/applications/growth_programs.py",

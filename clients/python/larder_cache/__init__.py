@@ -8,6 +8,18 @@ from ._write_behind import AsyncWriteBehind, WriteBehind
 from ._write_queue import Change, DeadLetter
 
 __all__ = [
-    "AsyncCache", "AsyncWriteBehind", "Cache", "CacheError", "CacheTimeout", "CachedFunction", "Change", "Codec", "DeadLetter", "Options",
-    "TagsUnsupported", "TypedJson", "WriteBehind", "add_tags",
+    "AsyncCache",
+    "AsyncWriteBehind",
+    "Cache",
+    "CacheError",
+    "CacheTimeout",
+    "CachedFunction",
+    "Change",
+    "Codec",
+    "DeadLetter",
+    "Options",
+    "TagsUnsupported",
+    "TypedJson",
+    "WriteBehind",
+    "add_tags",
 ]

@@ -54,22 +54,39 @@ class Cache:
         self._timeout = self._engine.settings.timeout
 
     def get_or_load(
-        self, key: K, loader: Callable[[K], V], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (),
+        self,
+        key: K,
+        loader: Callable[[K], V],
+        *,
+        ttl: Ttl,
+        stale: Seconds | None = None,
+        tags: Sequence[str] = (),
     ) -> V:
         """Returns the cached value, or else caches and returns `loader(key)`. None is cached too."""
         value: V = finish(self._engine.get(key, Call(loader, ttl, stale, tags, self._timeout)))
         return value
 
     def get_many_or_load(
-        self, keys: Iterable[K], loader: Callable[[list[K]], Mapping[K, V]], *,
-        ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (),
+        self,
+        keys: Iterable[K],
+        loader: Callable[[list[K]], Mapping[K, V]],
+        *,
+        ttl: Ttl,
+        stale: Seconds | None = None,
+        tags: Sequence[str] = (),
     ) -> dict[K, V | None]:
         """Loads the missing keys together. A key that the loader leaves out is cached as None."""
         return finish(self._engine.get_many(keys, Call(loader, ttl, stale, tags, self._timeout)))
 
     def warm(
-        self, keys: Iterable[K], loader: Callable[[list[K]], Mapping[K, V]], *,
-        ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), batch_size: int = 100,
+        self,
+        keys: Iterable[K],
+        loader: Callable[[list[K]], Mapping[K, V]],
+        *,
+        ttl: Ttl,
+        stale: Seconds | None = None,
+        tags: Sequence[str] = (),
+        batch_size: int = 100,
     ) -> int:
         """Loads the keys that are missing or stale, one batch at a time, and returns how many it has stored. It fails if the cache or the loader does."""
         return finish(self._engine.warm(keys, lambda: Call(loader, ttl, stale, tags, self._timeout), batch_size))
@@ -82,25 +99,41 @@ class Cache:
         """Caches a value that the database has committed, and voids the key's running loads."""
         finish(self._engine.put({key: value}, Lifetime(ttl, stale), tags))
 
-    def set_many(self, values: Mapping[K, Any], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()) -> None:
+    def set_many(
+        self, values: Mapping[K, Any], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()
+    ) -> None:
         """Does what `set` does for several keys, in one round trip. It is not atomic."""
         finish(self._engine.put(values, Lifetime(ttl, stale), tags))
 
     def write_through(
-        self, key: K, write: Callable[[K], V], *,
-        ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), version: Callable[[V], int] | None = None,
+        self,
+        key: K,
+        write: Callable[[K], V],
+        *,
+        ttl: Ttl,
+        stale: Seconds | None = None,
+        tags: Sequence[str] = (),
+        version: Callable[[V], int] | None = None,
     ) -> V:
         """Runs `write(key)`, which commits a change and returns the new value, and caches that unless another write may be newer."""
         value: V = finish(self._engine.write_through(key, write, Lifetime(ttl, stale), tags, version))
         return value
 
-    def refresh(self, key: K, loader: Callable[[K], V], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()) -> V:
+    def refresh(
+        self, key: K, loader: Callable[[K], V], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()
+    ) -> V:
         """Loads and caches a value even if the cached one is fresh, which other callers get meanwhile. It fails if the cache or the loader does."""
         value: V = finish(self._engine.refresh(key, Call(loader, ttl, stale, tags, self._timeout)))
         return value
 
     def cached(
-        self, key: str, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), ignore: Sequence[str] = (),
+        self,
+        key: str,
+        *,
+        ttl: Ttl,
+        stale: Seconds | None = None,
+        tags: Sequence[str] = (),
+        ignore: Sequence[str] = (),
     ) -> Callable[[Callable[P, V]], CachedFunction[P, V, None]]:
         """Caches a function. The key and the tags are format strings. The key names each parameter that is not in `ignore`. The result has a method `invalidate`."""
 
@@ -157,22 +190,39 @@ class AsyncCache:
         self._timeout = self._engine.settings.timeout
 
     async def get_or_load(
-        self, key: K, loader: Callable[[K], Awaitable[V]], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (),
+        self,
+        key: K,
+        loader: Callable[[K], Awaitable[V]],
+        *,
+        ttl: Ttl,
+        stale: Seconds | None = None,
+        tags: Sequence[str] = (),
     ) -> V:
         """Returns the cached value, or else caches and returns `loader(key)`. None is cached too."""
         value: V = await self._engine.get(key, Call(loader, ttl, stale, tags, self._timeout))
         return value
 
     async def get_many_or_load(
-        self, keys: Iterable[K], loader: Callable[[list[K]], Awaitable[Mapping[K, V]]], *,
-        ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (),
+        self,
+        keys: Iterable[K],
+        loader: Callable[[list[K]], Awaitable[Mapping[K, V]]],
+        *,
+        ttl: Ttl,
+        stale: Seconds | None = None,
+        tags: Sequence[str] = (),
     ) -> dict[K, V | None]:
         """Loads the missing keys together. A key that the loader leaves out is cached as None."""
         return await self._engine.get_many(keys, Call(loader, ttl, stale, tags, self._timeout))
 
     async def warm(
-        self, keys: Iterable[K], loader: Callable[[list[K]], Awaitable[Mapping[K, V]]], *,
-        ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), batch_size: int = 100,
+        self,
+        keys: Iterable[K],
+        loader: Callable[[list[K]], Awaitable[Mapping[K, V]]],
+        *,
+        ttl: Ttl,
+        stale: Seconds | None = None,
+        tags: Sequence[str] = (),
+        batch_size: int = 100,
     ) -> int:
         """Loads the keys that are missing or stale, one batch at a time, and returns how many it has stored. It fails if the cache or the loader does."""
         return await self._engine.warm(keys, lambda: Call(loader, ttl, stale, tags, self._timeout), batch_size)
@@ -181,29 +231,53 @@ class AsyncCache:
         """Returns the fresh cached value, or else `default`, as also in an outage. It neither loads nor waits."""
         return await self._engine.peek(key, default)
 
-    async def set(self, key: Key, value: Any, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()) -> None:
+    async def set(
+        self, key: Key, value: Any, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()
+    ) -> None:
         """Caches a value that the database has committed, and voids the key's running loads."""
         await self._engine.put({key: value}, Lifetime(ttl, stale), tags)
 
-    async def set_many(self, values: Mapping[K, Any], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()) -> None:
+    async def set_many(
+        self, values: Mapping[K, Any], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()
+    ) -> None:
         """Does what `set` does for several keys, in one round trip. It is not atomic."""
         await self._engine.put(values, Lifetime(ttl, stale), tags)
 
     async def write_through(
-        self, key: K, write: Callable[[K], Awaitable[V]], *,
-        ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), version: Callable[[V], int] | None = None,
+        self,
+        key: K,
+        write: Callable[[K], Awaitable[V]],
+        *,
+        ttl: Ttl,
+        stale: Seconds | None = None,
+        tags: Sequence[str] = (),
+        version: Callable[[V], int] | None = None,
     ) -> V:
         """Runs `write(key)`, which commits a change and returns the new value, and caches that unless another write may be newer."""
         value: V = await self._engine.write_through(key, write, Lifetime(ttl, stale), tags, version)
         return value
 
-    async def refresh(self, key: K, loader: Callable[[K], Awaitable[V]], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()) -> V:
+    async def refresh(
+        self,
+        key: K,
+        loader: Callable[[K], Awaitable[V]],
+        *,
+        ttl: Ttl,
+        stale: Seconds | None = None,
+        tags: Sequence[str] = (),
+    ) -> V:
         """Loads and caches a value even if the cached one is fresh, which other callers get meanwhile. It fails if the cache or the loader does."""
         value: V = await self._engine.refresh(key, Call(loader, ttl, stale, tags, self._timeout))
         return value
 
     def cached(
-        self, key: str, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), ignore: Sequence[str] = (),
+        self,
+        key: str,
+        *,
+        ttl: Ttl,
+        stale: Seconds | None = None,
+        tags: Sequence[str] = (),
+        ignore: Sequence[str] = (),
     ) -> Callable[[Callable[P, Awaitable[V]]], CachedFunction[P, Work[V], Work[None]]]:
         """Caches a function. The key and the tags are format strings. The key names each parameter that is not in `ignore`. The result has a method `invalidate`."""
 
@@ -217,7 +291,9 @@ class AsyncCache:
                 if name is None:
                     with self._engine.uncached(names):
                         return await function(*args, **kwargs)
-                return await self.get_or_load(name, lambda _: function(*args, **kwargs), ttl=ttl, stale=stale, tags=names)
+                return await self.get_or_load(
+                    name, lambda _: function(*args, **kwargs), ttl=ttl, stale=stale, tags=names
+                )
 
             vars(wrapper)["invalidate"] = lambda *args, **kwargs: self.invalidate(template.key_for(args, kwargs))
             return cast(CachedFunction[P, Work[V], Work[None]], wrapper)

@@ -71,7 +71,9 @@ class Sender(Protocol):
     def warn_once(self, message: str, *arguments: object) -> None: ...
     async def send(self, commands: Sequence[Command]) -> list[Any]: ...
     async def delete_tagged(self, scope: str, names: Sequence[str]) -> None: ...
-    async def delete_matching(self, pattern: str, socket_timeout: float, spared: Callable[[], Collection[str]], keeps_shared: bool) -> int: ...
+    async def delete_matching(
+        self, pattern: str, socket_timeout: float, spared: Callable[[], Collection[str]], keeps_shared: bool
+    ) -> int: ...
 
 
 class Member(Protocol):
@@ -146,7 +148,9 @@ class Backlog:
         for (kind, owner), items in hidden.groups.items() if hidden else ():
             if kind == "tags" and owner != scope:
                 continue
-            concerned: Iterable[str] = [name] if kind == "keys" else (it for it in items if kind == "tags" or matching(it, [name]))
+            concerned: Iterable[str] = (
+                [name] if kind == "keys" else (it for it in items if kind == "tags" or matching(it, [name]))
+            )
             if any(it in items and not self.writes.spares(name, items[it]) for it in concerned):
                 return True
         return False
@@ -180,7 +184,12 @@ class Backlog:
         items = [self.groups.get(KEYS, OrderedDict()).get(name)]
         if MATCHES in self.groups or CLEARS in self.groups:
             with self.lock:
-                items += [item for group in (MATCHES, CLEARS) for pattern, item in self.groups.get(group, {}).items() if matching(pattern, [name])]
+                items += [
+                    item
+                    for group in (MATCHES, CLEARS)
+                    for pattern, item in self.groups.get(group, {}).items()
+                    if matching(pattern, [name])
+                ]
         return any(item and not self.writes.spares(name, item.since) for item in items)
 
     def has_any_tag(self, tags: Sequence[str]) -> bool:
@@ -190,7 +199,8 @@ class Backlog:
     def covers(self, name: str, scope: str | None) -> bool:
         """Only the server knows the tags of an entry, so a tag covers its whole scope, and a pattern its whole cache."""
         return self.has_key(name) or any(
-            owner == scope if kind == "tags" else kind == "patterns" and name.startswith(owner) for kind, owner in list(self.groups)
+            owner == scope if kind == "tags" else kind == "patterns" and name.startswith(owner)
+            for kind, owner in list(self.groups)
         )
 
     def add(self, engine: Member, group: Group, items: Iterable[str], since: Since) -> bool:
@@ -202,7 +212,9 @@ class Backlog:
             self.grown_at = now()
             fits = all(self.insert(engine.author, group, item, since) for item in items)
             if not fits:
-                for other in [it for it in self.engines if it.scope == group.owner] if group.kind == "tags" else [engine]:
+                for other in (
+                    [it for it in self.engines if it.scope == group.owner] if group.kind == "tags" else [engine]
+                ):
                     for pattern in other.everything:
                         self.insert(engine.author, Group("patterns", other.prefix), pattern, since, is_forced=True)
         if not fits:
@@ -218,7 +230,10 @@ class Backlog:
                 return False
             self.size += len(item) + ITEM_BYTES
         authors, earlier = items.get(item, ((), since))
-        items[item] = Item(authors if author in authors else (*authors[-AUTHORS_MAX:], author), max(since, earlier, key=lambda it: it.time))
+        items[item] = Item(
+            authors if author in authors else (*authors[-AUTHORS_MAX:], author),
+            max(since, earlier, key=lambda it: it.time),
+        )
         self.groups[group] = items
         return True
 
@@ -301,7 +316,12 @@ class Backlog:
             if group.kind == "tags":
                 await store.delete_tagged(group.owner, list(items))
             for pattern, since in items.items() if group.kind != "tags" else ():
-                await store.delete_matching(pattern, self.sweep_timeout, partial(self.writes.spared_by, pattern, since), keeps_shared=group == CLEARS)
+                await store.delete_matching(
+                    pattern,
+                    self.sweep_timeout,
+                    partial(self.writes.spared_by, pattern, since),
+                    keeps_shared=group == CLEARS,
+                )
                 self.sweep_timeout = 0
         except TagsUnsupported:
             pass  # No entry has tags.

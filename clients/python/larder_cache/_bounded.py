@@ -47,7 +47,10 @@ def bounded(client: Any, seconds: float, cluster_retries: int = 0) -> Any:
         return client
     # A cluster's client may have no connection to sample, and leaves the retries of its nodes off.
     sample = SimpleNamespace(**client.nodes_manager.connection_kwargs) if is_cluster(client) else new_connection(client)
-    timeouts = {name: min(getattr(sample, name, None) or math.inf, seconds) for name in ("socket_timeout", "socket_connect_timeout")}
+    timeouts = {
+        name: min(getattr(sample, name, None) or math.inf, seconds)
+        for name in ("socket_timeout", "socket_connect_timeout")
+    }
     if is_cluster(client):
         return copy_of(client, (seconds, cluster_retries), lambda: bounded_cluster(client, timeouts, cluster_retries))
     if not sample.retry._retries and all(getattr(sample, name, None) == it for name, it in timeouts.items()):
@@ -66,20 +69,28 @@ def copy_of(owner: Any, key: object, create: Callable[[], Any]) -> Any:
 
 def bounded_pool(client: Any, changes: dict[str, Any], seconds: float) -> Any:
     pool = client.connection_pool
-    options = plain_options(pool.connection_kwargs) | changes | {"connection_class": pool.connection_class, "max_connections": pool.max_connections}
+    options = (
+        plain_options(pool.connection_kwargs)
+        | changes
+        | {"connection_class": pool.connection_class, "max_connections": pool.max_connections}
+    )
     if not hasattr(pool, "sentinel_manager"):
         return import_module(library_of(client)).ConnectionPool(**options)
     manager = copy.copy(pool.sentinel_manager)
     manager.sentinels = [bounded(it, seconds) for it in manager.sentinels]
     options.pop("connection_pool", None)
-    return type(pool)(pool.service_name, manager, is_master=pool.is_master, check_connection=pool.check_connection, **options)
+    return type(pool)(
+        pool.service_name, manager, is_master=pool.is_master, check_connection=pool.check_connection, **options
+    )
 
 
 def bounded_cluster(client: Any, timeouts: dict[str, float], retries: int) -> Any:
     """Asks the cluster for its slots, and raises if no node answers."""
     library, known = library_of(client), client.nodes_manager
     module, nodes = import_module(f"{library}.cluster"), client.get_nodes() or list(known.startup_nodes.values())
-    options = plain_options(known.connection_kwargs) | timeouts | {f"{library}_connect_func": client.user_on_connect_func}
+    options = (
+        plain_options(known.connection_kwargs) | timeouts | {f"{library}_connect_func": client.user_on_connect_func}
+    )
     options["retry"] = import_module(f"{library}.retry").Retry(import_module(f"{library}.backoff").NoBackoff(), retries)
     if hasattr(client, "cluster_error_retry_attempts"):
         options["cluster_error_retry_attempts"] = retries
@@ -87,7 +98,9 @@ def bounded_cluster(client: Any, timeouts: dict[str, float], retries: int) -> An
     if known.from_url:
         options |= {"url": f"redis://{nodes[0].name}"}
     startup = [module.ClusterNode(it.host, it.port) for it in nodes]
-    return getattr(module, f"{library.title()}Cluster")(startup_nodes=startup, require_full_coverage=False, address_remap=known.address_remap, **options)
+    return getattr(module, f"{library.title()}Cluster")(
+        startup_nodes=startup, require_full_coverage=False, address_remap=known.address_remap, **options
+    )
 
 
 def disconnect_copies(client: Any) -> None:

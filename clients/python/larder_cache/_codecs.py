@@ -51,7 +51,9 @@ def write_datetime(value: datetime) -> str:
         return f"{value.isoformat()} {zone.key}"
     # With a fixed offset in place of such a zone, adding days would give another time.
     if zone and zone.utcoffset(None) is None:
-        raise TypeError(f"cannot store a datetime whose zone is a {type(zone).__name__}: convert it with astimezone(UTC) or astimezone(ZoneInfo(name))")
+        raise TypeError(
+            f"cannot store a datetime whose zone is a {type(zone).__name__}: convert it with astimezone(UTC) or astimezone(ZoneInfo(name))"
+        )
     if isinstance(zone, timezone) and (name := zone.tzname(None)) != timezone(zone.utcoffset(None)).tzname(None):
         return f"{value.isoformat()} {NAMED}{name}"
     return value.isoformat() + (f" {REPEATED}" if value.fold and not zone else "")
@@ -68,7 +70,9 @@ def read_datetime(text: str) -> datetime:
         return value.replace(tzinfo=timezone(value.utcoffset() or timedelta(), zone.removeprefix(NAMED)))
     # Converting would move a time of day that the clocks skip.
     readings = (value.replace(tzinfo=ZoneInfo(zone), fold=fold) for fold in (0, 1))
-    return next((it for it in readings if it.utcoffset() == value.utcoffset()), None) or value.astimezone(ZoneInfo(zone))
+    return next((it for it in readings if it.utcoffset() == value.utcoffset()), None) or value.astimezone(
+        ZoneInfo(zone)
+    )
 
 
 def write_time(value: time) -> str:
@@ -114,7 +118,9 @@ BUILT_IN: dict[type, Conversion] = {
     frozenset: (list, frozenset),
     dict: (write_pairs, dict),
     OrderedDict: (write_pairs, OrderedDict),
-    **{kind: (str, kind) for kind in (IPv4Address, IPv6Address, IPv4Network, IPv6Network, IPv4Interface, IPv6Interface)},
+    **{
+        kind: (str, kind) for kind in (IPv4Address, IPv6Address, IPv4Network, IPv6Network, IPv4Interface, IPv6Interface)
+    },
 }
 # The types of the Node library that Python can represent.
 FROM_NODE: dict[str, Callable[[Any], Any]] = {
@@ -154,7 +160,11 @@ def conversion_for(kind: Any) -> Conversion:
         if is_model:
             return {**value.__getstate__(), "__dict__": fields}
         # `__post_init__` may have set attributes that are no fields.
-        others = {name: it for name, it in getattr(value, "__dict__", {}).items() if name not in fields and not is_derived(kind, name)}
+        others = {
+            name: it
+            for name, it in getattr(value, "__dict__", {}).items()
+            if name not in fields and not is_derived(kind, name)
+        }
         return {**fields, OTHERS: others} if others else fields
 
     def read(state: dict[str, Any]) -> Any:
@@ -197,7 +207,15 @@ class TypedJson:
 
     def _mark(self, value: Any, types: set[type]) -> Any:
         kind = type(value)
-        if kind is str or kind is bool or value is None or kind is int and abs(value) <= INTEGER_MAX or kind is float and math.isfinite(value):
+        if (
+            kind is str
+            or kind is bool
+            or value is None
+            or kind is int
+            and abs(value) <= INTEGER_MAX
+            or kind is float
+            and math.isfinite(value)
+        ):
             return value
         if kind is list:
             return [self._mark(item, types) for item in value]
@@ -212,7 +230,9 @@ class TypedJson:
         return {MARK: kind.__name__, "value": self._mark(self._conversions[kind][0](value), types)}
 
     def _restore(self, fields: dict[str, Any]) -> Any:
-        return self._readers[fields[MARK]](fields["value"]) if MARK in fields and fields.keys() == MARKER_KEYS else fields
+        return (
+            self._readers[fields[MARK]](fields["value"]) if MARK in fields and fields.keys() == MARKER_KEYS else fields
+        )
 
 
 class DefaultCodec(TypedJson):

@@ -21,7 +21,11 @@ def library_of(client: Any) -> str:
 
 def plain_options(options: dict[str, Any]) -> dict[str, Any]:
     """Notifications of maintenance need RESP3, and their handlers would act on the application's pool."""
-    return {name: value for name, value in options.items() if "maint_notifications" not in name and not name.startswith("orig_")}
+    return {
+        name: value
+        for name, value in options.items()
+        if "maint_notifications" not in name and not name.startswith("orig_")
+    }
 
 
 def new_connection(client: Any, **changes: Any) -> Any:
@@ -34,7 +38,9 @@ def new_connection(client: Any, **changes: Any) -> Any:
         source = client.get_valkey_connection(source)
     source = getattr(source, "connection_pool", source)
     options = plain_options(source.connection_kwargs)
-    return source.connection_class(**options | {"protocol": 2, "health_check_interval": 0, "decode_responses": False} | changes)
+    return source.connection_class(
+        **options | {"protocol": 2, "health_check_interval": 0, "decode_responses": False} | changes
+    )
 
 
 async def settled(result: Any) -> Any:

@@ -82,7 +82,9 @@ class Core:
         finally:
             self.hand_tags(parts.own)
 
-    async def fetch(self, loader: Callable[[Any], Any], keys: dict[str, Any], is_batch: bool, is_down: bool) -> tuple[dict[str, Any], bool]:
+    async def fetch(
+        self, loader: Callable[[Any], Any], keys: dict[str, Any], is_batch: bool, is_down: bool
+    ) -> tuple[dict[str, Any], bool]:
         """Returns the values of the source or of its queued writes, and whether they are known to be the newest."""
         pending: dict[str, bytes | None] | None = {}
         if self.pending:
@@ -91,11 +93,17 @@ class Core:
         if wanted := {name: key for name, key in keys.items() if name not in values}:
             began = now()
             try:
-                result = await self.runtime.call(loader, list(wanted.values()) if is_batch else next(iter(wanted.values())))
+                result = await self.runtime.call(
+                    loader, list(wanted.values()) if is_batch else next(iter(wanted.values()))
+                )
             finally:
                 self.store.counts["load_seconds"] += now() - began
             if is_batch and not hasattr(result, "items"):
-                raise TypeError(f"a loader of several keys must return a dict from keys to values, not {type(result).__name__}")
-            found = {self.name(key): value for key, value in result.items()} if is_batch else dict.fromkeys(wanted, result)
+                raise TypeError(
+                    f"a loader of several keys must return a dict from keys to values, not {type(result).__name__}"
+                )
+            found = (
+                {self.name(key): value for key, value in result.items()} if is_batch else dict.fromkeys(wanted, result)
+            )
             values |= {name: found.get(name) for name in wanted}
         return values, pending is not None

@@ -64,7 +64,10 @@ class Crowd:
         elif entry.owns_lease():
             self.seen, self.changed_at = Entry("busy"), now()
         elif entry.valid_at >= self.seen.valid_at or entry.state == "down":
-            if (entry.state, entry.lease) != (self.seen.state, self.seen.lease) or self.seen.valid_at <= self.changed_at < entry.valid_at:
+            if (entry.state, entry.lease) != (
+                self.seen.state,
+                self.seen.lease,
+            ) or self.seen.valid_at <= self.changed_at < entry.valid_at:
                 self.wake()
             self.seen = entry
 

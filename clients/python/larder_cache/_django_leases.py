@@ -23,7 +23,18 @@ from ._renders import Renders
 from ._runtime import Threads, finish, log
 from ._store import Store
 
-OPTIONS = {"max_wait", "timeout", "request_timeout", "lease", "max_load_time", "max_loads", "max_fallback_loads", "refresh_pause", "on_event", "take_leases"}
+OPTIONS = {
+    "max_wait",
+    "timeout",
+    "request_timeout",
+    "lease",
+    "max_load_time",
+    "max_loads",
+    "max_fallback_loads",
+    "refresh_pause",
+    "on_event",
+    "take_leases",
+}
 # Before release 8, redis-py waits for ever by default.
 TIMEOUTS = {"socket_timeout": 5, "socket_connect_timeout": 5}
 # The lease of a page is not extended, because a response may be dropped without being rendered.
@@ -113,7 +124,9 @@ class Leases(BaseCache):
             return store.decode(data) if isinstance(data, bytes) and is_value(data) else value
         return value
 
-    async def aget_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+    async def aget_or_set(
+        self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> Any:
         return await sync_to_async(self.get_or_set)(key, default, timeout, version)
 
     def delete_on_commit(self, key: Any, version: int | None = None, using: str | None = None) -> None:
@@ -183,13 +196,21 @@ class Leases(BaseCache):
     def delete_many(self, keys: Iterable[Any], version: int | None = None, *args: Any, **options: Any) -> Any:
         keys = list(keys)
         delete = partial(super().delete_many, keys, version, *args, **options)
-        return delete() if any([*args, *options.values()]) else self._deleting(KEYS, [self._name(it, version) for it in keys], delete)
+        return (
+            delete()
+            if any([*args, *options.values()])
+            else self._deleting(KEYS, [self._name(it, version) for it in keys], delete)
+        )
 
     def delete_pattern(self, pattern: str, *args: Any, **options: Any) -> Any:
         """Deletes the keys that match a glob pattern, and returns their number."""
         given = dict(zip(["version", "prefix", "client"], args)) | options
         delete = partial(super().delete_pattern, pattern, *args, **options)
-        return delete() if given.get("client") else self._deleting(MATCHES, [self._pattern(pattern, given.get("version"), given.get("prefix"))], delete)
+        return (
+            delete()
+            if given.get("client")
+            else self._deleting(MATCHES, [self._pattern(pattern, given.get("version"), given.get("prefix"))], delete)
+        )
 
     def clear(self) -> Any:
         """Deletes this back end's keys in all versions, apart from those that regions share."""
@@ -199,15 +220,37 @@ class Leases(BaseCache):
 
     def _writing(self, key: Any, version: int | None, write: Callable[[], Any], is_lock: bool) -> Any:
         # Django creates a session with `add`, and its deletion at a logout must last.
-        return self._engines.values.store.backlog.writes.record(self._name(key, version), write, is_lock and not is_session(key))
+        return self._engines.values.store.backlog.writes.record(
+            self._name(key, version), write, is_lock and not is_session(key)
+        )
 
-    def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any) -> Any:
+    def add(
+        self,
+        key: Any,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *args: Any,
+        **options: Any,
+    ) -> Any:
         return self._writing(key, version, partial(super().add, key, value, timeout, version, *args, **options), True)
 
-    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any) -> Any:
-        return self._writing(key, version, partial(super().set, key, value, timeout, version, *args, **options), bool(options.get("nx")))
+    def set(
+        self,
+        key: Any,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *args: Any,
+        **options: Any,
+    ) -> Any:
+        return self._writing(
+            key, version, partial(super().set, key, value, timeout, version, *args, **options), bool(options.get("nx"))
+        )
 
-    def set_many(self, data: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any) -> Any:
+    def set_many(
+        self, data: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any
+    ) -> Any:
         if not self._engines.values.store.backlog.writes.deletions:
             return super().set_many(data, timeout, version, *args, **options)
         # Only `set` tells whether it has succeeded, which decides whether a repeated deletion spares the key.
@@ -221,7 +264,12 @@ class Leases(BaseCache):
     def _is_outdated(self, key: Any, version: int | None) -> bool:
         engines = shared.get(self._identity)
         backlog = engines.values.store.backlog if engines else None
-        return bool(backlog and (backlog.groups or backlog.hidden) and engines and engines.values.store.bypasses(self._name(key, version)))
+        return bool(
+            backlog
+            and (backlog.groups or backlog.hidden)
+            and engines
+            and engines.values.store.bypasses(self._name(key, version))
+        )
 
     def get(self, key: Any, default: Any = None, version: int | None = None, *args: Any, **options: Any) -> Any:
         if self._is_outdated(key, version):
@@ -236,7 +284,9 @@ class Leases(BaseCache):
     def has_key(self, key: Any, version: int | None = None, *args: Any, **options: Any) -> Any:
         return not self._is_outdated(key, version) and super().has_key(key, version, *args, **options)
 
-    def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any) -> Any:
+    def touch(
+        self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any
+    ) -> Any:
         return not self._is_outdated(key, version) and super().touch(key, timeout, version, *args, **options)
 
     def _require_current(self, key: Any, version: int | None) -> None:

@@ -13,9 +13,14 @@ import redis.sentinel
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
-RENAMED = {name: name.lower() for name in ("USERNAME", "PASSWORD", "SOCKET_TIMEOUT", "SOCKET_CONNECT_TIMEOUT", "PARSER_CLASS")}
+RENAMED = {
+    name: name.lower() for name in ("USERNAME", "PASSWORD", "SOCKET_TIMEOUT", "SOCKET_CONNECT_TIMEOUT", "PARSER_CLASS")
+}
 RENAMED["CONNECTION_POOL_CLASS"] = "pool_class"
-CLASSES = {"CLIENT_CLASS": ("DefaultClient", "SentinelClient"), "CONNECTION_FACTORY": ("ConnectionFactory", "SentinelConnectionFactory")}
+CLASSES = {
+    "CLIENT_CLASS": ("DefaultClient", "SentinelClient"),
+    "CONNECTION_FACTORY": ("ConnectionFactory", "SentinelConnectionFactory"),
+}
 FORMATS = {"SERIALIZER", "COMPRESSOR", "PICKLE_VERSION"}
 KNOWN = {*RENAMED, *CLASSES, *FORMATS, "CONNECTION_POOL_KWARGS", "SENTINELS", "SENTINEL_KWARGS", "IGNORE_EXCEPTIONS"}
 
@@ -25,7 +30,9 @@ class Serializer:
 
     def __init__(self, options: dict[str, Any]) -> None:
         self.protocol = int(options.get("PICKLE_VERSION", pickle.DEFAULT_PROTOCOL))
-        self.format, self.compressor = (options.get(name) and import_string(options[name])(options) for name in ("SERIALIZER", "COMPRESSOR"))
+        self.format, self.compressor = (
+            options.get(name) and import_string(options[name])(options) for name in ("SERIALIZER", "COMPRESSOR")
+        )
 
     def dumps(self, value: Any) -> Any:
         if isinstance(value, int) and not isinstance(value, bool | Enum):
@@ -53,12 +60,16 @@ class SentinelPools:
         parts, options = urlsplit(url), self.options
         query = dict(parse_qsl(parts.query))
         is_master = query.pop("is_master", "1").lower() not in ("0", "false", "no")
-        manager = redis.sentinel.Sentinel(options["SENTINELS"], sentinel_kwargs=options.get("SENTINEL_KWARGS"), **arguments)
+        manager = redis.sentinel.Sentinel(
+            options["SENTINELS"], sentinel_kwargs=options.get("SENTINEL_KWARGS"), **arguments
+        )
         pool = import_string(options.get("CONNECTION_POOL_CLASS", "redis.sentinel.SentinelConnectionPool"))
         if parts.scheme == "rediss":
             arguments["ssl"] = True
         url = parts._replace(scheme="redis", query=urlencode(query)).geturl()
-        return pool.from_url(url, service_name=parts.hostname, sentinel_manager=manager, is_master=is_master, **arguments)
+        return pool.from_url(
+            url, service_name=parts.hostname, sentinel_manager=manager, is_master=is_master, **arguments
+        )
 
 
 def translate(options: dict[str, Any]) -> dict[str, Any]:
@@ -70,7 +81,9 @@ def translate(options: dict[str, Any]) -> dict[str, Any]:
         if name in CLASSES and "Sentinel" in value and not options.get("SENTINELS"):
             raise ImproperlyConfigured(f"{name} = {value!r} needs the option SENTINELS")
     result = {name: value for name, value in options.items() if not name.isupper()}
-    result |= {new: options[old] for old, new in RENAMED.items() if options.get(old)} | options.get("CONNECTION_POOL_KWARGS", {})
+    result |= {new: options[old] for old, new in RENAMED.items() if options.get(old)} | options.get(
+        "CONNECTION_POOL_KWARGS", {}
+    )
     if options.keys() & FORMATS:
         result["serializer"] = Serializer(options)
     if options.get("SENTINELS"):

@@ -62,7 +62,11 @@ class PlainValues(Store):
         if isinstance(reply, Exception):
             return await self.recover(name, reply, False, sent)
         state, value, token, *lease = reply
-        entry = Entry(state.decode(), sent, token=token) if state in (b"miss", b"busy") else self.hit(sent, value, token, state)
+        entry = (
+            Entry(state.decode(), sent, token=token)
+            if state in (b"miss", b"busy")
+            else self.hit(sent, value, token, state)
+        )
         if not entry:
             return await self.discard(name)
         return entry.with_lease(*lease) if lease else entry
@@ -81,7 +85,9 @@ class PlainValues(Store):
 
     async def delete_on_server(self, pattern: str, socket_timeout: float, keeps_shared: bool) -> int | None:
         try:
-            return await self.invalidate("MATCH", pattern, *["KEEPSHARED"] * keeps_shared, socket_timeout=socket_timeout)
+            return await self.invalidate(
+                "MATCH", pattern, *["KEEPSHARED"] * keeps_shared, socket_timeout=socket_timeout
+            )
         except ResponseError as error:
             lacks_option = keeps_shared and says(error, "takes either MATCH")  # Larder 0.7
             if not lacks_option and not says(error, "MIXED") and not isinstance(error, NoPermissionError):
@@ -133,5 +139,7 @@ def own_patterns(make_key: Callable[[str, Any], str], version: Any) -> list[str]
         pattern = escaped(start) + "*" + (escaped(end) if all(it.endswith(end) for it in samples) else "")
         patterns.append(pattern.replace(str(number), "[0-9]*"))
     if any(it.startswith("*") for it in patterns):
-        raise ImproperlyConfigured("clear() cannot tell this cache's keys from others: let the KEY_FUNCTION begin each with a fixed prefix")
+        raise ImproperlyConfigured(
+            "clear() cannot tell this cache's keys from others: let the KEY_FUNCTION begin each with a fixed prefix"
+        )
     return patterns

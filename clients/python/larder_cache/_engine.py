@@ -46,7 +46,14 @@ class Flight:
 
 
 class Engine(Core):
-    def __init__(self, store: Store, prefix: str, everything: Sequence[str], replicas: Store | None = None, limited_with: Core | None = None) -> None:
+    def __init__(
+        self,
+        store: Store,
+        prefix: str,
+        everything: Sequence[str],
+        replicas: Store | None = None,
+        limited_with: Core | None = None,
+    ) -> None:
         """The patterns `everything` empty the cache if the backlog of failed invalidations overflows."""
         super().__init__(store, prefix, limited_with)
         self.everything = everything
@@ -174,11 +181,17 @@ class Engine(Core):
                     values[name] = self.store.decode(kept.data)
             values |= await self.from_replicas([name for name in by_name if name not in values])
         missing = [name for name in by_name if name not in values]
-        entries = dict(zip(missing, await self.store.read(missing, bool(call.tags), False, call.lifetime.stale > 0))) if missing else {}
+        entries = (
+            dict(zip(missing, await self.store.read(missing, bool(call.tags), False, call.lifetime.stale > 0)))
+            if missing
+            else {}
+        )
         if call.is_warming and any(entry.state == "down" for entry in entries.values()):
             await self.store.release(entries)
             raise CacheError(UNWARMED)
-        for name, entry in (await self.refreshes.take_over(await self.check_refreshes(entries, call), by_name, call)).items():
+        for name, entry in (
+            await self.refreshes.take_over(await self.check_refreshes(entries, call), by_name, call)
+        ).items():
             if entry.state != "hit" or entry.token:
                 unserved[name] = entry
             else:
@@ -191,8 +204,16 @@ class Engine(Core):
         """Finds the values that the server has not supplied."""
         if not self.outage or call.is_warming:
             return await Miss(self, self.refreshes, call, keys).values(entries)
-        copies = {name: copy for name, entry in entries.items() if (copy := self.outage.instead_of(name, entry, call.lifetime.stale))}
-        due = {name: entries[name] for name, copy in copies.items() if copy.is_stale and name not in self.crowds and not self.store.is_resting(name)}
+        copies = {
+            name: copy
+            for name, entry in entries.items()
+            if (copy := self.outage.instead_of(name, entry, call.lifetime.stale))
+        }
+        due = {
+            name: entries[name]
+            for name, copy in copies.items()
+            if copy.is_stale and name not in self.crowds and not self.store.is_resting(name)
+        }
         if due and self.settings.background_refresh:
             self.refreshes.start(due, keys, call)
             due = {}
@@ -276,7 +297,11 @@ class Engine(Core):
     def claim_refresh_check(self, name: str) -> bool:
         with self.lock:
             crowd = self.crowds.get(name)
-            if now() < self.refresh_checks.get(name, -math.inf) or crowd and any(load.entry.lease for load in crowd.loads):
+            if (
+                now() < self.refresh_checks.get(name, -math.inf)
+                or crowd
+                and any(load.entry.lease for load in crowd.loads)
+            ):
                 return False
             if len(self.refresh_checks) >= REFRESH_CHECKS_MAX:
                 self.refresh_checks.clear()
@@ -292,13 +317,22 @@ class Engine(Core):
         self.check_open()
         by_name = {self.name(key): value for key, value in values.items()}
         if by_name:
-            await self.invalidating(self.store.put(by_name, lifetime, self.scoped(checked_tags(tags))), KEYS, list(by_name))
+            await self.invalidating(
+                self.store.put(by_name, lifetime, self.scoped(checked_tags(tags))), KEYS, list(by_name)
+            )
 
     async def write_through(
-        self, key: Key, write: Callable[[Any], Any], lifetime: Lifetime, tags: Sequence[str], version: Callable[[Any], int] | None,
+        self,
+        key: Key,
+        write: Callable[[Any], Any],
+        lifetime: Lifetime,
+        tags: Sequence[str],
+        version: Callable[[Any], int] | None,
     ) -> Any:
         if self.pending:
-            raise TypeError("a cache with a WriteBehind takes no write_through, because an older queued write would undo it: call its write")
+            raise TypeError(
+                "a cache with a WriteBehind takes no write_through, because an older queued write would undo it: call its write"
+            )
         name, scoped = self.name(key), self.scoped(checked_tags(tags))
         token = await self.reserve(name)
         try:
@@ -331,10 +365,22 @@ class Engine(Core):
             self.store.backlog.add(self, KEYS, [name], self.store.backlog.writes.since())
             self.forget(KEYS, [name])
 
-    async def fill(self, name: str, token: bytes | None, value: Any, lifetime: Lifetime, tags: Sequence[str], condition: Command = ()) -> None:
+    async def fill(
+        self,
+        name: str,
+        token: bytes | None,
+        value: Any,
+        lifetime: Lifetime,
+        tags: Sequence[str],
+        condition: Command = (),
+    ) -> None:
         """Ends a write that has succeeded. None is not cached, because a function that returns nothing has not deleted its row."""
         is_stored = token and value is not None
-        work = self.store.put({name: value}, lifetime, tags, ("TOKEN", token or b"", *condition)) if is_stored else self.store.delete([name])
+        work = (
+            self.store.put({name: value}, lifetime, tags, ("TOKEN", token or b"", *condition))
+            if is_stored
+            else self.store.delete([name])
+        )
         await self.invalidating(work, KEYS, [name])
 
     async def invalidate(self, keys: Sequence[Key]) -> None:
@@ -371,21 +417,31 @@ class Engine(Core):
             deadline = now() + self.settings.timeout
             for ended in self.invalidations.copy():
                 await self.runtime.wait(ended, deadline)
-            await backlog.last_try(self.store, lambda: bool(backlog.groups) if len(backlog.engines) == 1 else backlog.has_items_of(self))
+            await backlog.last_try(
+                self.store, lambda: bool(backlog.groups) if len(backlog.engines) == 1 else backlog.has_items_of(self)
+            )
         finally:
             backlog.leave(self)
         if backlog.is_stopped:
             backlog.report_loss()
             self.runtime.disconnect()
         if self.invalidations or backlog.has_items_of(self):
-            fate = "their entries stay until their TTLs end" if backlog.is_stopped else "they are repeated only while another cache of its client is open"
+            fate = (
+                "their entries stay until their TTLs end"
+                if backlog.is_stopped
+                else "they are repeated only while another cache of its client is open"
+            )
             raise CacheError(f"the cache is closed, but some of its invalidations have not succeeded: {fate}")
 
     def repeat_after_transactions(self, group: Group, items: Sequence[str]) -> None:
         """Until a transaction commits, other callers still load the old rows. The frameworks have transactions only on threads."""
         if items and isinstance(self.runtime, Threads):
             for after in open_transactions():
-                after(functools.partial(self.repeat, group, items, self.store.backlog.writes.since(is_in_transaction=True)))
+                after(
+                    functools.partial(
+                        self.repeat, group, items, self.store.backlog.writes.since(is_in_transaction=True)
+                    )
+                )
             if is_open := django_transaction():
                 self.store.backlog.hide(group, items, is_open)
 
@@ -432,7 +488,9 @@ class Engine(Core):
                 self.store.warn("An invalidation failed, and is repeated in the background", error)
                 self.outage.begin(items[0] if group == KEYS else self.prefix)
                 return
-            raise CacheError(f"the invalidation failed, and is repeated in the background: {type(error).__name__}: {error}") from error
+            raise CacheError(
+                f"the invalidation failed, and is repeated in the background: {type(error).__name__}: {error}"
+            ) from error
         except BaseException as error:
             # The caller was cancelled or interrupted. Other errors are those of a value or an argument, which repeating cannot fix.
             if not isinstance(error, Exception | GeneratorExit):

@@ -48,7 +48,9 @@ def django_transaction() -> Callable[[], bool] | None:
 
 def is_in_transaction() -> bool:
     connections, extension = django_connections(), (app := flask_app()) and app.extensions.get("sqlalchemy")
-    is_manual = connections and any(it.connection and not it.autocommit and not it.in_atomic_block for it in connections.all(initialized_only=True))
+    is_manual = connections and any(
+        it.connection and not it.autocommit and not it.in_atomic_block for it in connections.all(initialized_only=True)
+    )
     return bool(is_manual or django_transaction() or extension and extension.session().in_transaction())
 
 

@@ -136,9 +136,14 @@ class Inputs:
     def watch(self) -> None:
         request, read = self.request, self.read
         request.headers = WatchedHeaders(request.headers, read)
-        request.COOKIES = Watched(request.COOKIES, lambda name: read.add(ALL_COOKIES if name is None else f"cookie:{name}"))
+        request.COOKIES = Watched(
+            request.COOKIES, lambda name: read.add(ALL_COOKIES if name is None else f"cookie:{name}")
+        )
         is_environ = getattr(request, "environ", None) is request.META
-        request.META = Watched(request.META, lambda name: read.update([ALL_META, ALL_COOKIES] if name is None else filter(is_credential, [name])))
+        request.META = Watched(
+            request.META,
+            lambda name: read.update([ALL_META, ALL_COOKIES] if name is None else filter(is_credential, [name])),
+        )
         if is_environ:
             request.environ = request.META
         if isinstance(session := getattr(request, "session", None), SessionBase):
@@ -146,4 +151,11 @@ class Inputs:
 
     def used(self) -> list[str]:
         session = ["session"] if getattr(getattr(self.request, "session", None), "accessed", False) else []
-        return [*session, *sorted(it for it in self.read.difference(session) if ALL_COOKIES not in self.read or not it.startswith("cookie:"))]
+        return [
+            *session,
+            *sorted(
+                it
+                for it in self.read.difference(session)
+                if ALL_COOKIES not in self.read or not it.startswith("cookie:")
+            ),
+        ]

@@ -42,7 +42,13 @@ class Listener:
 
     def connection(self, **address: Any) -> Any:
         # A connection that reopens by itself would have lost its subscription.
-        options: dict[str, Any] = {"socket_timeout": SILENCE, "socket_connect_timeout": SILENCE, "retry": None, "retry_on_error": [], "retry_on_timeout": False}
+        options: dict[str, Any] = {
+            "socket_timeout": SILENCE,
+            "socket_connect_timeout": SILENCE,
+            "retry": None,
+            "retry_on_error": [],
+            "retry_on_timeout": False,
+        }
         self.connections.append(new_connection(self.runtime.client, **options, **address))
         return self.connections[-1]
 
@@ -101,7 +107,10 @@ class Listener:
     async def view(self, connection: Any) -> Any:
         """Returns something that a failover changes. Behind a forwarding port, the server sends a notice instead."""
         if is_cluster(self.runtime.client):
-            return sorted((first, last, primary[0] or b"", primary[1]) for first, last, primary, *_ in await ask(connection, "CLUSTER", "SLOTS"))
+            return sorted(
+                (first, last, primary[0] or b"", primary[1])
+                for first, last, primary, *_ in await ask(connection, "CLUSTER", "SLOTS")
+            )
         try:
             return (await ask(connection, "ROLE"))[0]
         except self.store.exceptions.ResponseError:
@@ -109,12 +118,25 @@ class Listener:
 
     def addresses(self, slots: list[tuple[int, int, bytes, int]], own_host: str) -> list[dict[str, Any]]:
         remap = self.runtime.client.nodes_manager.remap_host_port
-        return [{"host": host, "port": port} for host, port in {remap(host.decode() or own_host, port) for *_, host, port in slots}]
+        return [
+            {"host": host, "port": port}
+            for host, port in {remap(host.decode() or own_host, port) for *_, host, port in slots}
+        ]
 
     async def listen(self, number: int, connection: Any) -> None:
         try:
             await settled(connection.connect())
-            await ask(connection, "CLIENT", "TRACKING", "ON", "REDIRECT", await ask(connection, "CLIENT", "ID"), "BCAST", "PREFIX", self.prefix)
+            await ask(
+                connection,
+                "CLIENT",
+                "TRACKING",
+                "ON",
+                "REDIRECT",
+                await ask(connection, "CLIENT", "ID"),
+                "BCAST",
+                "PREFIX",
+                self.prefix,
+            )
             sent, is_answered = now(), True
             await ask(connection, "SUBSCRIBE", CHANNEL)
             # The replies to earlier reads may be outdated, and no notice would say so.

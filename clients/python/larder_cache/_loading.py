@@ -35,7 +35,9 @@ def checked_tags(tags: Sequence[str]) -> Sequence[str]:
 class Call:
     __slots__ = ("began", "deadline", "is_batch", "is_warming", "lifetime", "loader", "outcomes", "tags")
 
-    def __init__(self, loader: Callable[[Any], Any], ttl: Ttl, stale: Seconds | None, tags: Sequence[str], timeout: float) -> None:
+    def __init__(
+        self, loader: Callable[[Any], Any], ttl: Ttl, stale: Seconds | None, tags: Sequence[str], timeout: float
+    ) -> None:
         self.loader, self.lifetime, self.tags = loader, Lifetime(ttl, stale), checked_tags(tags)
         self.is_batch = self.is_warming = False
         self.outcomes: dict[str, Outcome] = {}
@@ -44,14 +46,24 @@ class Call:
 
     def accepts(self, entry: Entry) -> bool:
         """Whether a hit that another caller has read is of use. That caller may have given `stale`, or may have needed no tags."""
-        return entry.valid_at > self.began and (not entry.is_stale or self.lifetime.stale > 0) and (entry.tags is not None or not builders())
+        return (
+            entry.valid_at > self.began
+            and (not entry.is_stale or self.lifetime.stale > 0)
+            and (entry.tags is not None or not builders())
+        )
 
 
 class Load:
     """One call of a loader. It is created under the engine's lock, so that no other waiter starts the same load."""
 
     def __init__(
-        self, engine: Core, call: Call, keys: dict[str, Any], entries: dict[str, Entry], crowds: dict[str, Crowd], has_permit: bool,
+        self,
+        engine: Core,
+        call: Call,
+        keys: dict[str, Any],
+        entries: dict[str, Entry],
+        crowds: dict[str, Crowd],
+        has_permit: bool,
     ) -> None:
         self.engine, self.store, self.call, self.keys, self.entries = engine, engine.store, call, keys, entries
         self.outer, self.parts, self.done = outer_loads(), Parts(call.tags), engine.runtime.event()
@@ -97,7 +109,11 @@ class Load:
         settings, began = self.store.settings, self.call.began + self.waited
         # Later calls do not wait for a load that is overdue, and a steady stream of them must not keep a hung one alive.
         overdue_at = began + min(settings.max_wait, settings.timeout)
-        if not self.cancel_in or self.cancellation or any(it < overdue_at for crowd, _ in self.places.values() for it in crowd.calls.values()):
+        if (
+            not self.cancel_in
+            or self.cancellation
+            or any(it < overdue_at for crowd, _ in self.places.values() for it in crowd.calls.values())
+        ):
             return
         is_refresh = any(entry.state == "hit" for entry in self.entries.values())
         self.cancellation = self.cancel_in(began + settings.max_load_time - now() if is_refresh else 0)
@@ -130,7 +146,11 @@ class Load:
             if isinstance(error, Exception) and self.shares_error:
                 with self.engine.lock:
                     for crowd, running in self.places.values():
-                        crowd.error, crowd.error_parts, crowd.error_valid_at = error, self.parts, min(running.began, now())
+                        crowd.error, crowd.error_parts, crowd.error_valid_at = (
+                            error,
+                            self.parts,
+                            min(running.began, now()),
+                        )
             self.store.rest(name for name, entry in self.entries.items() if entry.state == "hit" or self.store.is_out)
             self.store.count("load_errors")
             await self.store.release(self.entries)
@@ -157,8 +177,14 @@ class Load:
                 raise CacheTimeout("the cache is unavailable, and 'max_fallback_loads' loads are already running")
         if is_limited and self.slots:
             # A caller that has a value to serve does not wait.
-            has_values = not (self.is_background or self.call.is_warming) and all(entry.state == "hit" for entry in entries)
-            self.has_slot = await runtime.try_acquire(self.slots) or not has_values and await runtime.acquire(self.slots, self.call.deadline)
+            has_values = not (self.is_background or self.call.is_warming) and all(
+                entry.state == "hit" for entry in entries
+            )
+            self.has_slot = (
+                await runtime.try_acquire(self.slots)
+                or not has_values
+                and await runtime.acquire(self.slots, self.call.deadline)
+            )
             if not self.has_slot:
                 self.shares_error = False
                 raise CacheTimeout("'max_loads' loads are already running")
@@ -169,7 +195,11 @@ class Load:
     def arrived_meanwhile(self) -> dict[str, Entry]:
         """The loads of one key may have queued up behind `max_loads`, and only the first must run."""
         results = {name: crowd.result for name, (crowd, _) in self.places.items()}
-        if not self.has_slot or any(entry.owns_lease() for entry in self.entries.values()) or not all(map(self.call.accepts, results.values())):
+        if (
+            not self.has_slot
+            or any(entry.owns_lease() for entry in self.entries.values())
+            or not all(map(self.call.accepts, results.values()))
+        ):
             return {}
         self.keep()
         return {name: replace(entry, value=self.store.decode(entry.data)) for name, entry in results.items()}
@@ -181,8 +211,15 @@ class Load:
             store.count("fallbacks")
         for _, running in self.places.values():
             running.began = began
-        keys, is_cut_off = {name: self.keys[name] for name in self.entries}, self.is_down() and (store.is_out or store.failures > 0)
-        async with as_request(store.settings.around_refresh, isinstance(store.runtime, Tasks)) if self.is_background else nullcontext():
+        keys, is_cut_off = (
+            {name: self.keys[name] for name in self.entries},
+            self.is_down() and (store.is_out or store.failures > 0),
+        )
+        async with (
+            as_request(store.settings.around_refresh, isinstance(store.runtime, Tasks))
+            if self.is_background
+            else nullcontext()
+        ):
             with self.parts.collecting():
                 values, is_newest = await self.engine.fetch(call.loader, keys, call.is_batch, is_cut_off)
         self.keep()
@@ -193,14 +230,24 @@ class Load:
             if chosen := call.lifetime.of(values[name]):
                 times[name] = chosen
             loaded[name] = replace(
-                entry, state="hit", valid_at=began, data=data, value=store.decode(data), is_stale=False, tags=all_tags,
+                entry,
+                state="hit",
+                valid_at=began,
+                data=data,
+                value=store.decode(data),
+                is_stale=False,
+                tags=all_tags,
                 fresh_until=now() + chosen.ttl if chosen else -math.inf,
             )
         if not store.accepts_tags(tags := store.tags_to_store(own_tags, self.parts.inherited, self.entries.values())):
             times = {}
         await store.decline({name: entry for name, entry in self.entries.items() if name not in times})
         # A miss has no token only on a server without leases.
-        storable = {name: it for name, it in loaded.items() if name in times and (it.token or self.entries[name].state == "miss")}
+        storable = {
+            name: it
+            for name, it in loaded.items()
+            if name in times and (it.token or self.entries[name].state == "miss")
+        }
         for name in times:
             call.outcomes[name] = "failed" if self.entries[name].state == "down" else "refused"
         if is_newest:

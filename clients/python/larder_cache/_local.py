@@ -27,7 +27,9 @@ class TagChanges:
         self.last = now()
 
     def outdate(self, entry: Entry) -> bool:
-        return entry.valid_at <= self.last and any(entry.valid_at <= self.changed_at[hash(tag) % GROUPS] for tag in entry.tags or ())
+        return entry.valid_at <= self.last and any(
+            entry.valid_at <= self.changed_at[hash(tag) % GROUPS] for tag in entry.tags or ()
+        )
 
 
 tag_changes = TagChanges()
@@ -35,7 +37,12 @@ tag_changes = TagChanges()
 
 class Local:
     def __init__(self, store: Store, prefix: str) -> None:
-        self.store, self.prefix, self.ttl, self.size = store, prefix, store.settings.local_ttl, store.settings.local_size
+        self.store, self.prefix, self.ttl, self.size = (
+            store,
+            prefix,
+            store.settings.local_ttl,
+            store.settings.local_size,
+        )
         self.lock = threading.Lock()
         self.entries: OrderedDict[str, Entry] = OrderedDict()
         self.changed_at = [-math.inf] * GROUPS
@@ -79,7 +86,11 @@ class Local:
     def get(self, name: str, ttl: float) -> Entry | None:
         with self.lock:
             entry = self.entries.get(name)
-            if entry is None or now() >= min(entry.valid_at + min(self.ttl, ttl), entry.fresh_until) or not self.is_current():
+            if (
+                entry is None
+                or now() >= min(entry.valid_at + min(self.ttl, ttl), entry.fresh_until)
+                or not self.is_current()
+            ):
                 return None
             # No notice comes for an invalidation that has failed.
             if entry.valid_at <= self.store.backlog.grown_at or entry.tags and tag_changes.outdate(entry):
@@ -93,8 +104,14 @@ class Local:
             self.start()
         with self.lock:
             # A reply that was on its way during an invalidation may hold the old value.
-            if entry.valid_at > max(self.cleared_at, self.changed_at[hash(name) % GROUPS]) and not entry.is_stale and self.is_current():
-                self.entries[name] = Entry("hit", entry.valid_at, entry.data, fresh_until=entry.fresh_until, tags=entry.tags)
+            if (
+                entry.valid_at > max(self.cleared_at, self.changed_at[hash(name) % GROUPS])
+                and not entry.is_stale
+                and self.is_current()
+            ):
+                self.entries[name] = Entry(
+                    "hit", entry.valid_at, entry.data, fresh_until=entry.fresh_until, tags=entry.tags
+                )
                 self.entries.move_to_end(name)
                 if len(self.entries) > self.size:
                     self.entries.popitem(last=False)

@@ -40,10 +40,16 @@ class Miss:
                 if load:
                     if self.is_overdue:
                         self.store.warn_once(SLOW, self.store.settings.max_wait)
-                    values |= {name: self.engine.handed(entry, self.call.tags).value for name, entry in (await load.values()).items()}
+                    values |= {
+                        name: self.engine.handed(entry, self.call.tags).value
+                        for name, entry in (await load.values()).items()
+                    }
                 elif event:
                     replies = await self.wait(event, decided)
-                values |= {name: self.store.decode(self.engine.handed(entry, self.call.tags).data) for name, entry in found.items()}
+                values |= {
+                    name: self.store.decode(self.engine.handed(entry, self.call.tags).data)
+                    for name, entry in found.items()
+                }
             return values
         finally:
             with self.engine.lock:
@@ -124,10 +130,14 @@ class Miss:
         if gives_up:
             # A batch takes all its keys along, because a load for each in turn would add up.
             entries = {name: entries.get(name, waiter.crowd.seen) for name, waiter in self.waiters.items()}
-            self.is_overdue = any(now() >= waiter.share_at for waiter in self.waiters.values() if waiter.crowd.seen.state == "busy")
+            self.is_overdue = any(
+                now() >= waiter.share_at for waiter in self.waiters.values() if waiter.crowd.seen.state == "busy"
+            )
         if not entries:
             return None
-        load = Load(self.engine, self.call, self.keys, entries, {name: self.waiters[name].crowd for name in entries}, has_permit)
+        load = Load(
+            self.engine, self.call, self.keys, entries, {name: self.waiters[name].crowd for name in entries}, has_permit
+        )
         for name in entries:
             self.leave(name)
         return load
@@ -151,7 +161,9 @@ class Miss:
         until = min(call.deadline, waiter.next_change(decided))
         if call.is_batch or waiter.crowd.poller is self and waiter.crowd.seen.state != "down":
             if now() >= self.poll_at or waiter.crowd.changed_at > self.poll_at - POLL:
-                entries = await self.store.read(list(self.waiters), bool(call.tags), shares=True, takes_stale=call.lifetime.stale > 0)
+                entries = await self.store.read(
+                    list(self.waiters), bool(call.tags), shares=True, takes_stale=call.lifetime.stale > 0
+                )
                 self.poll_at = now() + POLL
                 replies = dict(zip(self.waiters, entries))
                 leased = {name: entry for name, entry in replies.items() if entry.owns_lease()}

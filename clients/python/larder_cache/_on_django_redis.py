@@ -89,7 +89,14 @@ class LeaseAware(DefaultClient):
         return {key: value for key, value in super().get_many(*args, **kwargs).items() if value is not LEASED}
 
     def set(
-        self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, client: Any = None, nx: bool = False, xx: bool = False,
+        self,
+        key: Any,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        client: Any = None,
+        nx: bool = False,
+        xx: bool = False,
     ) -> Any:
         if xx:
             self._ask(END_LEASE, key, version)
@@ -110,7 +117,14 @@ class LeaseAware(DefaultClient):
     def _owner(self) -> Any:
         return self._backend.owner if isinstance(self._backend, Extras) else self._backend
 
-    def delete_pattern(self, pattern: str, version: int | None = None, prefix: str | None = None, client: Any = None, itersize: int | None = None) -> Any:
+    def delete_pattern(
+        self,
+        pattern: str,
+        version: int | None = None,
+        prefix: str | None = None,
+        client: Any = None,
+        itersize: int | None = None,
+    ) -> Any:
         if client is not None:
             return super().delete_pattern(pattern, version, prefix, client, itersize)
         return self._owner._sweep(self.make_pattern(pattern, version=version, prefix=prefix), page=itersize)
@@ -138,13 +152,19 @@ class OnDjangoRedis(Leases, RedisCache):
             options["CONNECTION_POOL_KWARGS"] = others | options.get("CONNECTION_POOL_KWARGS", {})
         if options.get("SENTINELS") and not hasattr(site, "DJANGO_REDIS_CONNECTION_FACTORY"):
             options.setdefault("CONNECTION_FACTORY", "django_redis.pool.SentinelConnectionFactory")
-        RedisCache.__init__(self, server, params if options == params.get("OPTIONS") else {**params, "OPTIONS": options})
+        RedisCache.__init__(
+            self, server, params if options == params.get("OPTIONS") else {**params, "OPTIONS": options}
+        )
         self._configure(server, params)
         self._client_cls: type = lease_aware(self._client_cls)
 
     def _parts(self) -> tuple[Any, Any, Any]:
         client = self.client
-        return client.get_client(write=True), SimpleNamespace(dumps=client.encode, loads=client.decode), client._compressor
+        return (
+            client.get_client(write=True),
+            SimpleNamespace(dumps=client.encode, loads=client.decode),
+            client._compressor,
+        )
 
     def _ignores_errors(self) -> bool:
         return bool(self._ignore_exceptions)
@@ -165,7 +185,11 @@ class Borrowed(LeaseAware):
         return self._backend.owner._connections._serializer.dumps(value)
 
     def decode(self, value: Any) -> Any:
-        return self._backend.owner._connections._serializer.loads(value) if not isinstance(value, bytes) or is_value(value) else LEASED
+        return (
+            self._backend.owner._connections._serializer.loads(value)
+            if not isinstance(value, bytes) or is_value(value)
+            else LEASED
+        )
 
 
 class Extras(RedisCache):

@@ -77,7 +77,16 @@ class Settings:
     on_event: Callable[[str], object] | None = None
 
     def __post_init__(self) -> None:
-        for name in ("timeout", "max_wait", "request_timeout", "lease", "max_load_time", "max_fallback_loads", "max_refreshes", "local_size"):
+        for name in (
+            "timeout",
+            "max_wait",
+            "request_timeout",
+            "lease",
+            "max_load_time",
+            "max_fallback_loads",
+            "max_refreshes",
+            "local_size",
+        ):
             if not getattr(self, name) > 0:
                 raise ValueError(f"{name} must be above 0")
         if self.lease > 3600 or not 0 <= self.jitter <= 1 or self.local_ttl < 0:
@@ -87,7 +96,9 @@ class Settings:
         if self.max_loads is not None and not self.max_loads >= 1:
             raise ValueError("max_loads must be at least 1")
         if self.read_client is not None and self.local_ttl:
-            raise ValueError("read_client cannot be combined with local_ttl, because a copy from a replica could miss its notice")
+            raise ValueError(
+                "read_client cannot be combined with local_ttl, because a copy from a replica could miss its notice"
+            )
         if is_cluster(self.read_client):
             raise ValueError("read_client must be a client of the reader port or of a replica, not a cluster client")
         if self.compress_above is not None and self.compress_above < 0:

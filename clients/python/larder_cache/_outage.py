@@ -63,7 +63,11 @@ class Outage:
             with self.lock:
                 self.copies.pop(name, None)
         # The backlog also bypasses the entries of a server that answers, but refuses to delete them.
-        elif entry.state == "down" and not entry.is_full and (store.is_out or store.backlog.is_cut_off or not store.is_outdated(name)):
+        elif (
+            entry.state == "down"
+            and not entry.is_full
+            and (store.is_out or store.backlog.is_cut_off or not store.is_outdated(name))
+        ):
             self.begin(name)
             return self.get(name, stale)
         return None

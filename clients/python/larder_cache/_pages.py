@@ -53,7 +53,11 @@ def header_of(name: str) -> str:
 def is_refusal(error: BaseException) -> bool:
     """Whether Django or a REST framework answers this exception with a 4xx status."""
     status = getattr(error, "status_code", None)
-    return isinstance(error, (Http404, PermissionDenied, BadRequest, SuspiciousOperation, MultiPartParserError)) or isinstance(status, int) and status < 500
+    return (
+        isinstance(error, (Http404, PermissionDenied, BadRequest, SuspiciousOperation, MultiPartParserError))
+        or isinstance(status, int)
+        and status < 500
+    )
 
 
 class Verdict(CacheMiddleware):
@@ -79,7 +83,12 @@ class Verdict(CacheMiddleware):
         # The middleware that adds cookies for these runs only after a view's decorators.
         session, messages = getattr(request, "session", None), getattr(request, "_messages", None)
         has_messages = getattr(messages, "added_new", False) or getattr(messages, "used", False) and len(messages or ())
-        return not (response.cookies or has_messages or getattr(session, "modified", False) or request.META.get("CSRF_COOKIE_NEEDS_UPDATE"))
+        return not (
+            response.cookies
+            or has_messages
+            or getattr(session, "modified", False)
+            or request.META.get("CSRF_COOKIE_NEEDS_UPDATE")
+        )
 
 
 class Visit:
@@ -87,7 +96,12 @@ class Visit:
 
     def __init__(self, request: Any, verdict: Verdict, tags: Sequence[str], stale: float) -> None:
         # A REST framework wraps Django's request.
-        self.request, self.verdict, self.parts, self.stale = getattr(request, "_request", request), verdict, Parts(tags), stale
+        self.request, self.verdict, self.parts, self.stale = (
+            getattr(request, "_request", request),
+            verdict,
+            Parts(tags),
+            stale,
+        )
         self.cache = caches[verdict.cache_alias]
         self.renders, self.name, self.entry = self.cache.renders, "", Entry("down")
         self.key, self.has_ended, self.began = "", False, now()
@@ -103,7 +117,9 @@ class Visit:
         language = getattr(request, "LANGUAGE_CODE", translation.get_language())
         url = digest(request.build_absolute_uri(), language, timezone.get_current_timezone_name())
         bequeath(self.renders.engine.scoped(self.parts.own))
-        self.key, key_of_get = (f"views.decorators.cache.cache_page.{self.verdict.key_prefix}.{it}.{url}" for it in (request.method, "GET"))
+        self.key, key_of_get = (
+            f"views.decorators.cache.cache_page.{self.verdict.key_prefix}.{it}.{url}" for it in (request.method, "GET")
+        )
         # An outer page may hold the lease of the same key, for which this request would wait.
         if self.inputs.user is None or any(outer.key == self.key for outer in self.outer):
             return None
@@ -137,7 +153,11 @@ class Visit:
                     self.path[name], suffix = names, f".{wanted}"
                     continue
                 try:
-                    if names and names[-1].startswith(STAMPED) and names[-1] != f"{STAMPED}{await self.stamps.current()}":
+                    if (
+                        names
+                        and names[-1].startswith(STAMPED)
+                        and names[-1] != f"{STAMPED}{await self.stamps.current()}"
+                    ):
                         await self.stamps.delete_page(name)
                         continue
                 except store.errors as error:
@@ -168,7 +188,9 @@ class Visit:
         log.error("The view of %s failed, so its old page is served", self.request.path, exc_info=error)
         for connection in connections.all(initialized_only=True):
             # The exception would have rolled the request's transaction back.
-            if connection.settings_dict["ATOMIC_REQUESTS"] and any(not it._from_testcase for it in connection.atomic_blocks):
+            if connection.settings_dict["ATOMIC_REQUESTS"] and any(
+                not it._from_testcase for it in connection.atomic_blocks
+            ):
                 connection.set_rollback(True)
         return self.page_of(self.entry)
 
@@ -215,7 +237,9 @@ class Visit:
         self.has_ended = True
         self.renders.store.count("load_errors")
         # The event loop must not wait for the server.
-        (self.renders.engine.runtime.spawn if is_async else finish)(self.renders.decline(self.name, self.entry, is_gone, has_failed=True))
+        (self.renders.engine.runtime.spawn if is_async else finish)(
+            self.renders.decline(self.name, self.entry, is_gone, has_failed=True)
+        )
 
     def finish(self, response: Any) -> Any:
         if not callable(getattr(response, "render", None)) or getattr(response, "is_rendered", False):
@@ -279,17 +303,28 @@ class Visit:
         if not is_public and (is_hidden or self.inputs.user != NOBODY or len(headers) < len(used)):
             patch_cache_control(response, private=True)
         if verdict.ttl > 0 and not is_hidden and (stamp := self.stamp()):
-            names = list(dict.fromkeys([*verdict.headers, *used, *([] if is_public else [AUTHORIZATION, USER]), STAMPED + stamp]))
+            names = list(
+                dict.fromkeys([*verdict.headers, *used, *([] if is_public else [AUTHORIZATION, USER]), STAMPED + stamp])
+            )
             page = (names, variant(self.inputs, names), time.time(), response)
             finish(self.renders.write(self.name, self.entry, page, verdict.ttl, self.stale, self.parts))
             finish(self.renders.put_signposts(self.path, verdict.ttl + self.stale))
         else:
-            finish(self.renders.decline(self.name, self.entry, response.status_code in (301, 404, 410), response.status_code >= 500))
+            finish(
+                self.renders.decline(
+                    self.name, self.entry, response.status_code in (301, 404, 410), response.status_code >= 500
+                )
+            )
         self.has_ended = True
 
 
 def cache_page(
-    timeout: float | None, *, cache: str | None = None, key_prefix: str | None = None, tags: Tags = (), stale: float = 0,
+    timeout: float | None,
+    *,
+    cache: str | None = None,
+    key_prefix: str | None = None,
+    tags: Tags = (),
+    stale: float = 0,
 ) -> Callable[[View], View]:
     """`tags` are format strings for the view's arguments, or a function that takes the request and those arguments.
 

@@ -24,7 +24,9 @@ class Refreshes:
             return entries
         # A reply may have been on its way when the pause began.
         unused = {name: it for name, it in due.items() if self.store.is_resting(name)}
-        wanted = {name: it for name, it in due.items() if name not in unused} if self.settings.background_refresh else {}
+        wanted = (
+            {name: it for name, it in due.items() if name not in unused} if self.settings.background_refresh else {}
+        )
         if wanted and not self.start(wanted, keys, call):
             self.store.warn_once(CROWDED, self.settings.max_refreshes)
             self.store.rest(wanted)

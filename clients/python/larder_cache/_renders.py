@@ -62,7 +62,9 @@ class Renders:
 
     async def put_signposts(self, path: dict[str, list[str]], seconds: float) -> None:
         """A lost signpost costs only a wait or a render."""
-        await self.store.send([("SET", name + SIGNPOST, json.dumps(names), "PX", millis(seconds)) for name, names in path.items()])
+        await self.store.send(
+            [("SET", name + SIGNPOST, json.dumps(names), "PX", millis(seconds)) for name, names in path.items()]
+        )
 
     def claim(self, name: str, entry: Entry) -> bool:
         """Lets one caller of this process per `max_wait` render beside the holder of a lease."""
@@ -79,7 +81,9 @@ class Renders:
         if not self.store.accepts_tags(scoped):
             await self.decline(name, entry)
         elif entry.token or entry.state == "miss":
-            await self.store.write({name: replace(entry, data=self.store.encode(value))}, {name: Times(ttl, stale)}, scoped)
+            await self.store.write(
+                {name: replace(entry, data=self.store.encode(value))}, {name: Times(ttl, stale)}, scoped
+            )
 
     async def decline(self, name: str, entry: Entry, is_gone: bool = False, has_failed: bool = False) -> None:
         """Ends a render that stores no page. A stale page stays in service, unless it `is_gone`."""

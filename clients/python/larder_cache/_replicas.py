@@ -25,14 +25,29 @@ class Replicas:
         if builders() or now() < self.unused_until or self.store.is_paused():
             return {}
         sent, is_plain, found = now(), now() < self.primary.plain_until, {}
-        names = [name for name in names if not self.primary.bypasses(name) and changes.last(name, self.scope, ()) < sent - LAG]
-        replies = await self.store.send([("GET", name) if is_plain else ("CACHE.PEEK", name, *DETAILS, "WITHTAGS") for name in names])
+        names = [
+            name
+            for name in names
+            if not self.primary.bypasses(name) and changes.last(name, self.scope, ()) < sent - LAG
+        ]
+        replies = await self.store.send(
+            [("GET", name) if is_plain else ("CACHE.PEEK", name, *DETAILS, "WITHTAGS") for name in names]
+        )
         for name, reply in zip(names, replies):
             if isinstance(reply, Exception):
                 await self.failed(name, reply)
                 continue
-            entry = self.primary.plain_entry(sent, reply) if is_plain else reply[0] != b"miss" and self.primary.hit(sent, reply[1], None, reply[0])
-            if not entry or entry.state != "hit" or entry.is_stale or self.primary.backlog.has_any_tag(entry.tags or ()):
+            entry = (
+                self.primary.plain_entry(sent, reply)
+                if is_plain
+                else reply[0] != b"miss" and self.primary.hit(sent, reply[1], None, reply[0])
+            )
+            if (
+                not entry
+                or entry.state != "hit"
+                or entry.is_stale
+                or self.primary.backlog.has_any_tag(entry.tags or ())
+            ):
                 continue
             entry.valid_at = sent - LAG
             if changes.last(name, self.scope, entry.tags) < entry.valid_at:

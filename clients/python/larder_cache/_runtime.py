@@ -25,7 +25,11 @@ T = TypeVar("T")
 Work = Coroutine[Any, Any, T]
 Command = tuple[str | bytes | int, ...]
 # Deadlines and the order of events need a clock that runs, also in a test that has frozen those of `time`.
-now = functools.partial(time.clock_gettime, time.CLOCK_MONOTONIC) if hasattr(time, "CLOCK_MONOTONIC") else functools.partial(time.perf_counter)
+now = (
+    functools.partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+    if hasattr(time, "CLOCK_MONOTONIC")
+    else functools.partial(time.perf_counter)
+)
 log = logging.getLogger("larder_cache")
 
 
@@ -54,7 +58,9 @@ class Threads:
     def client_for(self, patience: float | None) -> Any:
         """A patient request is repeated once, because after a failover a cluster's client needs one failure to learn the new primary."""
         if patience not in self.clients:
-            self.clients[patience] = bounded(self.client, patience or self.request_timeout, cluster_retries=int(bool(patience)))
+            self.clients[patience] = bounded(
+                self.client, patience or self.request_timeout, cluster_retries=int(bool(patience))
+            )
         return self.clients[patience]
 
     def disconnect(self) -> None:
@@ -101,7 +107,9 @@ class Threads:
         return bool(semaphore.acquire(blocking=False))
 
     def spawn(self, work: Work[None], context: Context | None = None) -> None:
-        threading.Thread(target=lambda: context.run(finish, work) if context else finish(work), name="larder-cache", daemon=True).start()
+        threading.Thread(
+            target=lambda: context.run(finish, work) if context else finish(work), name="larder-cache", daemon=True
+        ).start()
 
     async def within(self, work: Work[T], deadline: float) -> T | None:
         """Runs to the end on this thread, because a loader may use the thread's database connection."""

@@ -83,5 +83,7 @@ class Stamps:
     async def renew(self, seconds: float) -> str:
         """Returns the stamp for a page that is about to be stored."""
         [stored_list] = await self.ask(("EVAL", KEEP, 1, self.list_name, self.values.encode([]), "", millis(seconds)))
-        [stamp] = await self.ask(("EVAL", KEEP, 1, self.name_for(stored_list), STAMP, secrets.token_hex(8), millis(seconds)))
+        [stamp] = await self.ask(
+            ("EVAL", KEEP, 1, self.name_for(stored_list), STAMP, secrets.token_hex(8), millis(seconds))
+        )
         return fingerprint(stamp)

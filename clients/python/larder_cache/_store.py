@@ -16,7 +16,17 @@ from ._parts import builders
 from ._runtime import Command, Tasks, Threads, log, now
 
 COUNTERS = (
-    "hits", "stale_hits", "outage_hits", "misses", "loads", "load_errors", "load_seconds", "waits", "fallbacks", "refused_stores", "failed_invalidations",
+    "hits",
+    "stale_hits",
+    "outage_hits",
+    "misses",
+    "loads",
+    "load_errors",
+    "load_seconds",
+    "waits",
+    "fallbacks",
+    "refused_stores",
+    "failed_invalidations",
 )
 # The keys of a write-behind queue contain this, and no pattern deletes them.
 QUEUE_MARK = "\0writes{"
@@ -117,7 +127,9 @@ def is_unknown(reply: object) -> bool:
 
 def refuse_shared(error: Exception) -> None:
     if says(error, SHARED):
-        raise CacheError(f"the key has a shared prefix, and a cache in several regions needs an invalidate prefix: {error}") from error
+        raise CacheError(
+            f"the key has a shared prefix, and a cache in several regions needs an invalidate prefix: {error}"
+        ) from error
 
 
 class Store:
@@ -141,7 +153,9 @@ class Store:
         library = library_of(runtime.client).title()
         self.exceptions: Any = import_module(f"{library.lower()}.exceptions")
         self.errors: tuple[type[Exception], ...] = (
-            getattr(self.exceptions, f"{library}Error"), getattr(self.exceptions, f"{library}ClusterException"), OSError,
+            getattr(self.exceptions, f"{library}Error"),
+            getattr(self.exceptions, f"{library}ClusterException"),
+            OSError,
         )
         self.orphans = Orphans(runtime, settings.lease, self.errors)
 
@@ -171,7 +185,9 @@ class Store:
         return isinstance(error, self.exceptions.MaxConnectionsError) or says(error, "Too many connections")
 
     def is_outage(self, error: Exception) -> bool:
-        return not isinstance(error, (self.exceptions.ResponseError, self.exceptions.AuthenticationError)) and not is_unknown(error)
+        return not isinstance(
+            error, (self.exceptions.ResponseError, self.exceptions.AuthenticationError)
+        ) and not is_unknown(error)
 
     async def send(self, commands: Sequence[Command], patience: float | None = None) -> list[Any]:
         """Returns a reply or an error for each command."""
@@ -246,7 +262,9 @@ class Store:
     def fall_back(self) -> None:
         """The server is probed again later, because the application may be moved while it runs."""
         self.plain_until = now() + PROBE_INTERVAL
-        self.warn_once("The server lacks CACHE.GET. Using GET and SET, without protection from stampedes and stale values.")
+        self.warn_once(
+            "The server lacks CACHE.GET. Using GET and SET, without protection from stampedes and stale values."
+        )
 
     def read_options(self, shares: bool) -> Command:
         return (*self.lease, "SHARE", 0) if shares else self.lease
@@ -265,14 +283,18 @@ class Store:
         else:
             replies = await self.send(commands)
             # Only the details tell whether the record of an absent value is stale.
-            again = [at for at, reply in enumerate(replies) if type(reply) is list and reply[0] == b"absent" and not reply[2]]
+            again = [
+                at for at, reply in enumerate(replies) if type(reply) is list and reply[0] == b"absent" and not reply[2]
+            ]
         if again:
             self.wants_details = True
             for at, reply in zip(again, await self.send([(*commands[at], *DETAILS) for at in again])):
                 replies[at] = reply
         return replies
 
-    async def read(self, names: Sequence[str], has_tags: bool, shares: bool = False, takes_stale: bool = True) -> list[Entry]:
+    async def read(
+        self, names: Sequence[str], has_tags: bool, shares: bool = False, takes_stale: bool = True
+    ) -> list[Entry]:
         """With `shares`, an entry also describes another caller's lease."""
         if not self.backlog.groups and not self.backlog.hidden:
             entries = await self.read_server(names, has_tags, shares)
@@ -296,7 +318,9 @@ class Store:
         entries, options = [], self.read_options(True) if shares else self.lease
         # Taking a lease only to release it would turn each read of a resting key into two writes.
         resting = set(filter(self.is_resting, names)) if self.rests and not shares else ()
-        commands: list[Command] = [("CACHE.GET", name, *(("LEASE", 0) if name in resting else options)) for name in names]
+        commands: list[Command] = [
+            ("CACHE.GET", name, *(("LEASE", 0) if name in resting else options)) for name in names
+        ]
         try:
             for name, reply in zip(names, await self.ask_entries(commands, shares)):
                 if isinstance(reply, Exception):
@@ -351,14 +375,19 @@ class Store:
     async def reserve(self, name: str) -> bytes | None:
         [reply] = await self.send([("CACHE.RESERVE", name, millis(self.settings.lease))])
         if is_unknown(reply):
-            self.warn_once("The server lacks CACHE.RESERVE, which needs Larder 0.8. A write-through only invalidates its key.")
+            self.warn_once(
+                "The server lacks CACHE.RESERVE, which needs Larder 0.8. A write-through only invalidates its key."
+            )
         elif isinstance(reply, Exception):
             refuse_shared(reply)
         return None if isinstance(reply, Exception) else bytes(reply)
 
     async def read_plain(self, names: Sequence[str]) -> list[Entry]:
         sent = now()
-        return [self.failed(it) if isinstance(it, Exception) else self.plain_entry(sent, it) for it in await self.send([("GET", name) for name in names])]
+        return [
+            self.failed(it) if isinstance(it, Exception) else self.plain_entry(sent, it)
+            for it in await self.send([("GET", name) for name in names])
+        ]
 
     def plain_entry(self, sent: float, reply: bytes | None) -> Entry:
         if reply is None or reply.startswith(ENTRY_MAGIC):
@@ -436,7 +465,9 @@ class Store:
             return ("SET", name, PLAIN_ABSENT if entry.data is None else entry.data, "PX", millis(ttl))
         return self.set_command(name, entry.data, ttl, stale, tags, ("TOKEN", entry.token))
 
-    def set_command(self, name: str, data: bytes | None, ttl: float, stale: float, tags: Sequence[str], token: Command) -> Command:
+    def set_command(
+        self, name: str, data: bytes | None, ttl: float, stale: float, tags: Sequence[str], token: Command
+    ) -> Command:
         times = ("TTL", millis(ttl), "STALE", millis(stale), "JITTER", round(self.settings.jitter * 100))
         absent = ("ABSENT",) if data is None else ()
         tagged: Command = ("TAGS", len(tags), *tags) if tags else ()
@@ -446,11 +477,15 @@ class Store:
                 return ("EVAL", SET_COMPRESSED, 1, name, packed, *token, *times, *tagged)
         return ("CACHE.SET", name, data or b"", *token, *times, *absent, *tagged)
 
-    async def put(self, values: Mapping[str, Any], lifetime: Lifetime, tags: Sequence[str], condition: Command = ()) -> None:
+    async def put(
+        self, values: Mapping[str, Any], lifetime: Lifetime, tags: Sequence[str], condition: Command = ()
+    ) -> None:
         """Stores values from their writer, which ends the lease of any running load. Where that fails, the old value is deleted."""
         stored, began = set[str](), {name: self.backlog.writes.begin(name) for name in values}
         try:
-            chosen = {name: (self.encode(value), *times) for name, value in values.items() if (times := lifetime.of(value))}
+            chosen = {
+                name: (self.encode(value), *times) for name, value in values.items() if (times := lifetime.of(value))
+            }
             if chosen and self.accepts_tags(tags):
                 stored = await self.try_put(chosen, tags, condition)
         finally:
@@ -458,17 +493,25 @@ class Store:
                 self.backlog.writes.end(name, time, name in stored)
             await self.delete([name for name in values if name not in stored])
 
-    async def try_put(self, values: dict[str, tuple[bytes | None, float, float]], tags: Sequence[str], condition: Command) -> set[str]:
+    async def try_put(
+        self, values: dict[str, tuple[bytes | None, float, float]], tags: Sequence[str], condition: Command
+    ) -> set[str]:
         """Returns the keys that have no older value any more. The server sees to that if it refuses a condition."""
         commands = {name: self.set_command(name, *it, tags, condition) for name, it in values.items()}
         replies = dict(zip(commands, await self.send(list(commands.values()))))
-        if refusal := next((it for it in replies.values() if tags and (is_unknown(it) or says(it, "tags are off", "syntax error"))), None):
+        if refusal := next(
+            (it for it in replies.values() if tags and (is_unknown(it) or says(it, "tags are off", "syntax error"))),
+            None,
+        ):
             raise TagsUnsupported(NO_TAGS) from refusal
         again = {name: commands[name] for name, reply in replies.items() if says(reply, *OTHER_FORMAT, "WRONGTYPE")}
         await self.delete(list(again))
         if any(map(is_unknown, replies.values())):
             self.fall_back()
-            again = {name: self.write_command(name, Entry("miss", data=data), ttl, stale, ()) for name, (data, ttl, stale) in values.items()}
+            again = {
+                name: self.write_command(name, Entry("miss", data=data), ttl, stale, ())
+                for name, (data, ttl, stale) in values.items()
+            }
         replies |= zip(again, await self.send(list(again.values())))
         for reply in replies.values():
             if isinstance(reply, Exception):
@@ -478,7 +521,9 @@ class Store:
                 self.count("refused_stores")
         return {name for name, reply in replies.items() if not isinstance(reply, Exception)}
 
-    async def write(self, entries: dict[str, Entry], times: Mapping[str, Times], tags: Sequence[str]) -> dict[str, Outcome]:
+    async def write(
+        self, entries: dict[str, Entry], times: Mapping[str, Times], tags: Sequence[str]
+    ) -> dict[str, Outcome]:
         """Stores loaded values. An accepted token proves that the value was still valid when it was sent."""
         commands = [self.write_command(name, entry, *times[name], tags) for name, entry in entries.items()]
         sent, unstored = now(), {}
@@ -538,7 +583,12 @@ class Store:
                 raise TagsUnsupported(NO_TAGS)
 
     async def delete_matching(
-        self, pattern: str, socket_timeout: float = 0, spared: Callable[[], Collection[str]] = tuple, keeps_shared: bool = False, page: int | None = None,
+        self,
+        pattern: str,
+        socket_timeout: float = 0,
+        spared: Callable[[], Collection[str]] = tuple,
+        keeps_shared: bool = False,
+        page: int | None = None,
     ) -> int:
         """Returns the number of deleted keys. `page` is the COUNT of SCAN, if that is needed."""
         # A pass over all keys may take the whole `timeout`, which only a server that answers is given.

@@ -55,8 +55,13 @@ def identity(function: Any, ignore: Sequence[str], outer: tuple[object, ...] = (
         return id(inner)
     captured = inspect.getclosurevars(inner).nonlocals if all(map(is_filled, inner.__closure__ or ())) else {}
     values = {
-        name: it if isinstance(it, Scalar) else identity(it, ignore, (*outer, inner)) if inspect.isroutine(it) and hasattr(it, "__code__") else Captured(it)
-        for name, it in captured.items() if name not in ignore and inner not in outer
+        name: it
+        if isinstance(it, Scalar)
+        else identity(it, ignore, (*outer, inner))
+        if inspect.isroutine(it) and hasattr(it, "__code__")
+        else Captured(it)
+        for name, it in captured.items()
+        if name not in ignore and inner not in outer
     }
     # A reloaded module may have changed its named functions. Lambdas differ only in their code.
     place = (code.co_filename, code.co_qualname, code if code.co_name == "<lambda>" else None)
@@ -154,7 +159,10 @@ class Template:
         if self.owner and arguments["self"].__class__.__qualname__ != self.owner:
             return SUBCLASS
         values = [FORMATTER.get_field(field, (), arguments)[0] for field in self.fields]
-        if any(isinstance(value, str) and (value + text).find(text) < len(value) for value, text in zip(values[:-1], self.texts[1:])):
+        if any(
+            isinstance(value, str) and (value + text).find(text) < len(value)
+            for value, text in zip(values[:-1], self.texts[1:])
+        ):
             return RUNS_ON
         if any(isinstance(value, str) and value == "None" for value in values):
             return LOOKS_LIKE_NONE

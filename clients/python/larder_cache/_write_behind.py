@@ -32,8 +32,15 @@ class QueueOptions(TypedDict, total=False):
 
 class Base:
     def __init__(
-        self, engine: Engine, save: Callable[[list[Change]], Any], ttl: Ttl,
-        stale: Seconds = 0, refused: Errors = (), batch_size: int = 500, interval: Seconds = 0.1, max_pending: int = 100_000,
+        self,
+        engine: Engine,
+        save: Callable[[list[Change]], Any],
+        ttl: Ttl,
+        stale: Seconds = 0,
+        refused: Errors = (),
+        batch_size: int = 500,
+        interval: Seconds = 0.1,
+        max_pending: int = 100_000,
         several_regions: bool = False,
     ) -> None:
         self._plan = Plan(save, refused, batch_size, seconds(interval, "interval"))
@@ -68,7 +75,9 @@ class Base:
 
     def _check_transaction(self) -> None:
         if isinstance(self._engine.runtime, Threads) and is_in_transaction():
-            raise RuntimeError("the queue cannot be saved within a transaction, whose rollback would lose the writes: call it after the commit")
+            raise RuntimeError(
+                "the queue cannot be saved within a transaction, whose rollback would lose the writes: call it after the commit"
+            )
 
     async def _run(self) -> None:
         self._check_transaction()
@@ -77,15 +86,21 @@ class Base:
     async def _flush(self, timeout: Seconds) -> None:
         self._engine.check_open()
         self._check_transaction()
-        worker = Worker(self._engine, self._queue, self._plan, self._engine.runtime.event(), now() + seconds(timeout, "timeout"))
+        worker = Worker(
+            self._engine, self._queue, self._plan, self._engine.runtime.event(), now() + seconds(timeout, "timeout")
+        )
         if not await worker.run(until_empty=True):
-            raise CacheTimeout("the write-behind queue has not become empty in time: the log has the errors of the database or the cache")
+            raise CacheTimeout(
+                "the write-behind queue has not become empty in time: the log has the errors of the database or the cache"
+            )
 
 
 class WriteBehind(Base):
     """A queue of writes on the server, which a worker gives to `save` in batches. From now on, the cache's loads return the pending writes."""
 
-    def __init__(self, cache: Cache, save: Callable[[list[Change]], object], *, ttl: Ttl, **options: Unpack[QueueOptions]) -> None:
+    def __init__(
+        self, cache: Cache, save: Callable[[list[Change]], object], *, ttl: Ttl, **options: Unpack[QueueOptions]
+    ) -> None:
         if not isinstance(cache, Cache):
             raise TypeError("WriteBehind needs a Cache, and AsyncWriteBehind an AsyncCache")
         if inspect.iscoroutinefunction(save):
@@ -119,7 +134,14 @@ class WriteBehind(Base):
 class AsyncWriteBehind(Base):
     """A `WriteBehind` for an `AsyncCache`."""
 
-    def __init__(self, cache: AsyncCache, save: Callable[[list[Change]], Awaitable[object]], *, ttl: Ttl, **options: Unpack[QueueOptions]) -> None:
+    def __init__(
+        self,
+        cache: AsyncCache,
+        save: Callable[[list[Change]], Awaitable[object]],
+        *,
+        ttl: Ttl,
+        **options: Unpack[QueueOptions],
+    ) -> None:
         if not isinstance(cache, AsyncCache):
             raise TypeError("WriteBehind needs a Cache, and AsyncWriteBehind an AsyncCache")
         super().__init__(cache._engine, save, ttl, **options)

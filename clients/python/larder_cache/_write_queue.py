@@ -100,14 +100,20 @@ class WriteQueue:
     async def run(self, script: str, *arguments: str | bytes | int, patience: float | None = None) -> Any:
         [reply] = await self.store.send([("EVAL", script, len(self.keys), *self.keys, *arguments)], patience)
         if isinstance(reply, Exception):
-            raise CacheError(f"a request to the write-behind queue failed, and may still take effect: {type(reply).__name__}: {reply}") from reply
+            raise CacheError(
+                f"a request to the write-behind queue failed, and may still take effect: {type(reply).__name__}: {reply}"
+            ) from reply
         return reply
 
     async def append(self, key: Key, data: bytes | None, limit: int, is_sole: bool) -> None:
         kind = "int" if type(key) is int else "uuid" if isinstance(key, UUID) else "str"
         value: tuple[str | bytes, ...] = () if data is None else ("value", data)
-        if not await self.run(APPEND, limit, int(is_sole), f"{key}", kind, *value, patience=self.store.settings.deletion_timeout):
-            raise CacheError(f"the write-behind queue has 'max_pending' ({limit}) keys and dead letters: check its worker and the database")
+        if not await self.run(
+            APPEND, limit, int(is_sole), f"{key}", kind, *value, patience=self.store.settings.deletion_timeout
+        ):
+            raise CacheError(
+                f"the write-behind queue has 'max_pending' ({limit}) keys and dead letters: check its worker and the database"
+            )
 
     async def find(self, names: Sequence[str]) -> dict[str, bytes | None] | None:
         try:
@@ -131,7 +137,10 @@ class WriteQueue:
         return {"pending": pending, "dead_letters": dead}
 
     async def dead_letters(self, count: int) -> list[DeadLetter]:
-        return [DeadLetter(**vars(self.change(it)), error=it.fields[b"error"].decode(), id=it.id) for it in records((await self.run(INSPECT, count))[2])]
+        return [
+            DeadLetter(**vars(self.change(it)), error=it.fields[b"error"].decode(), id=it.id)
+            for it in records((await self.run(INSPECT, count))[2])
+        ]
 
     async def discard(self, letters: Sequence[DeadLetter]) -> None:
         await self.run(DISCARD, *(it.id for it in letters))
@@ -139,4 +148,8 @@ class WriteQueue:
     def change(self, record: Record) -> Change:
         fields = record.fields
         version = fields[b"version"].decode() if b"version" in fields else record.id
-        return Change(KINDS.get(fields[b"kind"], str)(record.text), self.store.decode(fields.get(b"value")), int(version.partition("-")[0]))
+        return Change(
+            KINDS.get(fields[b"kind"], str)(record.text),
+            self.store.decode(fields.get(b"value")),
+            int(version.partition("-")[0]),
+        )

@@ -115,7 +115,9 @@ class Worker:
             self.retries[batch[0].id] = Retry(now() + pause, pause)
         self.failures += not earlier
         if not earlier and self.failures > FAILURES_OF_SEARCH:
-            await self.runtime.wait(self.stopped, now() + min(PAUSE_MIN * (self.failures - FAILURES_OF_SEARCH), PAUSE_MAX))
+            await self.runtime.wait(
+                self.stopped, now() + min(PAUSE_MIN * (self.failures - FAILURES_OF_SEARCH), PAUSE_MAX)
+            )
         return len(batch) == 1
 
     async def save(self, batch: list[Record], is_request: bool) -> Exception | None:
@@ -134,7 +136,9 @@ class Worker:
         finally:
             saved.set()
         if inspect.isawaitable(result) or inspect.isgenerator(result):
-            raise TypeError(f"save has returned a {type(result).__name__} instead of doing its work, so the writes stay queued")
+            raise TypeError(
+                f"save has returned a {type(result).__name__} instead of doing its work, so the writes stay queued"
+            )
         return None
 
     async def renew(self, saved: Any) -> None:

@@ -103,5 +103,9 @@ class Writes:
 
     def spared_by(self, pattern: str, since: Since) -> set[str]:
         with self.lock:
-            names = [*self.locks, *self.running, *(name for name, write in self.written.items() if since.precedes(write))]
+            names = [
+                *self.locks,
+                *self.running,
+                *(name for name, write in self.written.items() if since.precedes(write)),
+            ]
         return set(matching(pattern, names))

@@ -33,10 +33,13 @@ else:
 __all__ = ["LarderCache", "cache_page"]
 
 # The result is read as text, because Lua's numbers cannot hold 64 bits.
-INCREMENT = END_LEASE + """
+INCREMENT = (
+    END_LEASE
+    + """
 if redis.call('EXISTS', KEYS[1]) == 0 then return false end
 redis.call('INCRBY', KEYS[1], ARGV[1])
 return redis.call('GET', KEYS[1])"""
+)
 TIME_LEFT = r"if redis.pcall('GETRANGE', KEYS[1], 0, 2) == 'L\1\2' then return -2 end return redis.call('TTL', KEYS[1])"
 # The options that only Django's own back end understands. The other lower-case options go to the pool.
 DJANGOS_OWN = {"serializer", "pool_class", "parser_class"}
@@ -84,7 +87,9 @@ class LeaseAwareClient(RedisCacheClient):
     def set(self, key: str, value: Any, timeout: float | None) -> bool:
         if timeout == 0:
             return bool(self.delete(key))
-        return bool(self.get_client(key, write=True).set(key, self._serializer.dumps(value), px=timeout and millis(timeout)))
+        return bool(
+            self.get_client(key, write=True).set(key, self._serializer.dumps(value), px=timeout and millis(timeout))
+        )
 
     def delete_many(self, keys: list[str]) -> int:
         return int(self.get_client(write=True).delete(*keys))
@@ -144,16 +149,26 @@ class OnDjango(RedisCache):
             return LeaseAwareClient(self._servers, **options)
         # The default limit of redis-py 8 would refuse the 101st thread.
         options = options if "pool_class" in options else {"max_connections": 2**31, **options}
-        return clients.get(self._identity) or clients.setdefault(self._identity, LeaseAwareClient(self._servers, **options))
+        return clients.get(self._identity) or clients.setdefault(
+            self._identity, LeaseAwareClient(self._servers, **options)
+        )
 
     def _parts(self) -> tuple[Any, Any, Any]:
         codec = self._connections._serializer
         # The engine's requests must not use up a pool that is meant for one thread.
-        source = self._connections if self._identity in clients else LeaseAwareClient(self._servers, **translate(self._options))
+        source = (
+            self._connections
+            if self._identity in clients
+            else LeaseAwareClient(self._servers, **translate(self._options))
+        )
         return source.get_client(write=True), codec, getattr(codec, "compressor", None)
 
     def _ignores_errors(self) -> bool:
-        return bool(self._options.get("IGNORE_EXCEPTIONS", site.configured and getattr(site, "DJANGO_REDIS_IGNORE_EXCEPTIONS", False)))
+        return bool(
+            self._options.get(
+                "IGNORE_EXCEPTIONS", site.configured and getattr(site, "DJANGO_REDIS_IGNORE_EXCEPTIONS", False)
+            )
+        )
 
     @cached_property
     def _cache(self) -> Any:
@@ -180,7 +195,16 @@ class OnDjango(RedisCache):
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
         return self._cache.add(self._name(key, version), value, self._seconds(timeout))
 
-    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *, nx: bool = False, **options: Any) -> Any:
+    def set(
+        self,
+        key: Any,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *,
+        nx: bool = False,
+        **options: Any,
+    ) -> Any:
         if options:
             return self._by_django_redis("set", key, value, timeout, version, nx=nx, **options)
         return (self._cache.add if nx else self._cache.set)(self._name(key, version), value, self._seconds(timeout))
@@ -199,15 +223,21 @@ class OnDjango(RedisCache):
                     raise
         return self._by_django_redis("incr", key, delta, version, **options)
 
-    def delete_pattern(self, pattern: str, version: int | None = None, prefix: str | None = None, *, itersize: int | None = None) -> Any:
+    def delete_pattern(
+        self, pattern: str, version: int | None = None, prefix: str | None = None, *, itersize: int | None = None
+    ) -> Any:
         return self._sweep(self._pattern(pattern, version, prefix), page=itersize)
 
     def ttl(self, key: Any, version: int | None = None) -> Any:
         """Returns the seconds that are left: 0 for a missing key, and None for one that does not expire."""
         return self._cache.ttl(self.make_and_validate_key(key, version=version))
 
-    def lock(self, key: Any, version: int | None = None, timeout: float | None = None, sleep: float = 0.1, **options: Any) -> Any:
-        return self.client.get_client().lock(self.make_and_validate_key(key, version=version), timeout, sleep, **options)
+    def lock(
+        self, key: Any, version: int | None = None, timeout: float | None = None, sleep: float = 0.1, **options: Any
+    ) -> Any:
+        return self.client.get_client().lock(
+            self.make_and_validate_key(key, version=version), timeout, sleep, **options
+        )
 
 
 class LarderCache(Leases, OnDjango, ABC):
@@ -215,7 +245,9 @@ class LarderCache(Leases, OnDjango, ABC):
 
     def __new__(cls, server: Any = None, params: dict[str, Any] | None = None) -> Any:
         options = (params or {}).get("OPTIONS", {})
-        is_django_redis = site.configured and any(map(str.isupper, options) if options else [hasattr(site, "DJANGO_REDIS_CONNECTION_FACTORY")])
+        is_django_redis = site.configured and any(
+            map(str.isupper, options) if options else [hasattr(site, "DJANGO_REDIS_CONNECTION_FACTORY")]
+        )
         if cls is LarderCache and is_django_redis and not options.keys() & DJANGOS_OWN and on_django_redis():
             # Python would call this class's `__init__` on the result if that were a real subclass, but not on a registered one.
             return on_django_redis().OnDjangoRedis(server, params)

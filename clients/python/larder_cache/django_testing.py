@@ -24,7 +24,12 @@ class Strings(MemoryClient):
     """Adds the plain strings and the scripts of the back end, and the methods of redis-py by which it reaches them."""
 
     def _handlers(self) -> dict[bytes, Callable[[bytes, list[bytes]], Any]]:
-        return super()._handlers() | {b"GET": self._read, b"SET": self._write, b"KEYS": self._keys, b"EXISTS": lambda key, _: int(bool(self._find(key)))}
+        return super()._handlers() | {
+            b"GET": self._read,
+            b"SET": self._write,
+            b"KEYS": self._keys,
+            b"EXISTS": lambda key, _: int(bool(self._find(key))),
+        }
 
     def _keys(self, pattern: bytes, _: list[bytes]) -> list[bytes]:
         return [key for key in list(self._records) if compiled(pattern).fullmatch(key) and self._find(key)]
@@ -51,9 +56,19 @@ class Strings(MemoryClient):
                 record.until = max(record.until, self._now + int(rest[2]))
             return self._read(key, [])
         if text == TIME_LEFT:
-            return -2 if not record or not record.until else -1 if record.until == math.inf else round((record.until - self._now) / 1000)
+            return (
+                -2
+                if not record or not record.until
+                else -1
+                if record.until == math.inf
+                else round((record.until - self._now) / 1000)
+            )
         if text in (DELETE_PAGE, RELEASE_LOCK):
-            return self._delete(key, []) if record and (record.until if text == DELETE_PAGE else record.value == rest[0]) else 0
+            return (
+                self._delete(key, [])
+                if record and (record.until if text == DELETE_PAGE else record.value == rest[0])
+                else 0
+            )
         if text not in (RUN, INCREMENT):
             raise ResponseError("the back end in memory runs no scripts")
         if record and not record.is_plain:

@@ -80,9 +80,15 @@ class Memory:
 
     def _handlers(self) -> dict[bytes, Callable[[bytes, list[bytes]], Any]]:
         return {
-            b"CACHE.GET": self._get, b"CACHE.PEEK": lambda key, words: self._get(key, [b"LEASE", b"0", *words]), b"CACHE.RESERVE": self._reserve,
-            b"CACHE.SET": self._set, b"CACHE.EXTEND": self._extend, b"CACHE.RELEASE": self._release, b"CACHE.INVALIDATE": self._invalidate,
-            b"DEL": self._delete, b"EVAL": self._eval,
+            b"CACHE.GET": self._get,
+            b"CACHE.PEEK": lambda key, words: self._get(key, [b"LEASE", b"0", *words]),
+            b"CACHE.RESERVE": self._reserve,
+            b"CACHE.SET": self._set,
+            b"CACHE.EXTEND": self._extend,
+            b"CACHE.RELEASE": self._release,
+            b"CACHE.INVALIDATE": self._invalidate,
+            b"DEL": self._delete,
+            b"EVAL": self._eval,
         }
 
     def _eval(self, script: bytes, words: list[bytes]) -> Any:
@@ -109,9 +115,18 @@ class Memory:
             raise ResponseError("the key holds a plain string, not a cache entry")
         lease_ms, is_fresh = int(options.get(b"LEASE", DEFAULT_LEASE_MS)), now < record.fresh_until
         value: Any
-        state, value = (b"miss", None) if now >= record.until else (b"absent" if record.value is None else b"hit" if is_fresh else b"stale", record.value)
+        state, value = (
+            (b"miss", None)
+            if now >= record.until
+            else (b"absent" if record.value is None else b"hit" if is_fresh else b"stale", record.value)
+        )
         if state != b"miss" and b"DETAILS" in options:
-            value = [max(0, math.ceil(record.fresh_until - now)), b"plain", value, *([sorted(record.tags)] if b"WITHTAGS" in words else [])]
+            value = [
+                max(0, math.ceil(record.fresh_until - now)),
+                b"plain",
+                value,
+                *([sorted(record.tags)] if b"WITHTAGS" in words else []),
+            ]
         if is_fresh and not is_forced or not lease_ms:
             return [state, value, None]
         if now >= record.lease_until or is_forced and not record.is_reserved:
@@ -121,11 +136,19 @@ class Memory:
         state, age = b"busy" if state == b"miss" else state, int(now - record.leased_at)
         if b"SHARE" not in options:
             return [state, value, None]
-        return [state, value, self._token(record) if age >= int(options[b"SHARE"]) and not record.is_reserved else None, age, record.lease]
+        return [
+            state,
+            value,
+            self._token(record) if age >= int(options[b"SHARE"]) and not record.is_reserved else None,
+            age,
+            record.lease,
+        ]
 
     def _reserve(self, key: bytes, words: list[bytes]) -> bytes:
         lease = b"%016x" % (RESERVED | next(self._numbers))
-        record = self._records[key] = Record(lease=lease, leased_at=self._now, lease_until=self._now + int(words[0]), is_reserved=True)
+        record = self._records[key] = Record(
+            lease=lease, leased_at=self._now, lease_until=self._now + int(words[0]), is_reserved=True
+        )
         return self._token(record)
 
     def _admits_write(self, key: bytes, token: bytes, version: int) -> bool:
@@ -146,14 +169,20 @@ class Memory:
                 tags = frozenset(itertools.islice(rest, int(options[word])))
         version, old = int(options.get(b"VERSION", 0)), self._find(key) or Record()
         if token := options.get(b"TOKEN"):
-            if int(token[:16], 16) & RESERVED and not self._admits_write(key, token, version) or not self._leased(key, token):
+            if (
+                int(token[:16], 16) & RESERVED
+                and not self._admits_write(key, token, version)
+                or not self._leased(key, token)
+            ):
                 return 0
             if any(self._invalidated.get(tag, 0) > int(token[16:], 16) for tag in tags):
                 self._release(key, [token])
                 return 0
         fresh_until = self._now + int(options[b"TTL"])
         until = fresh_until + int(options.get(b"STALE", 0))
-        self._records[key] = Record(None if b"ABSENT" in options else value, tags, fresh_until, until, version=version or old.version)
+        self._records[key] = Record(
+            None if b"ABSENT" in options else value, tags, fresh_until, until, version=version or old.version
+        )
         return 1
 
     def _extend(self, key: bytes, words: list[bytes]) -> int:

@@ -39,7 +39,9 @@ class Fragment(Node):
         tags = [tags] if isinstance(tags, str) else [str(tag) for tag in tags]
         key = make_template_fragment_key(plain.fragment_name, [it.resolve(context) for it in plain.vary_on])
         engine = cache.renders.engine
-        call = Call(lambda _: self.nodelist.render(context), ttl, float(options.get("stale", 0)), tags, engine.settings.timeout)
+        call = Call(
+            lambda _: self.nodelist.render(context), ttl, float(options.get("stale", 0)), tags, engine.settings.timeout
+        )
         return finish(engine.get(cache.make_and_validate_key(key), call))
 
 
