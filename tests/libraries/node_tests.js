@@ -102,18 +102,6 @@ test("a damaged block is refused, or has the length that it claims", () => {
   }
 });
 
-test("a server that reports no tags is asked once", async () => {
-  let refusals = 0;
-  const sendCommand = async (words) => (words.includes("WITHTAGS") && ++refusals ? Promise.reject(new Error("ERR syntax error")) : client.callBuffer(...words));
-  const [cache, tagged] = [new Cache({ withTypeMapping() {}, sendCommand }, "released", patient), { ...policy, tags: ["t"] }];
-  for (const row of [1, 2]) {
-    await cache.set("part", row, tagged);
-    deepEqual([await cache.getOrLoad("k", () => cache.getOrLoad("part", String, tagged), policy), await cache.get("k")], [row, row]);
-    await cache.invalidateTags("t");
-  }
-  deepEqual([refusals, cache.stats().waits], [1, 0]);
-});
-
 test("a cached function is refused if its calls would share a key", async () => {
   const memory = new MemoryClient();
   const cache = new Cache(memory, "c");

@@ -143,24 +143,6 @@ class GetAndSet(unittest.TestCase):
         Cache(server().client, key, compress_above=0).set("k", "v" * 1000, ttl=600)
         assert [ask("CACHE.GET", f"{key}:k", "DETAILS", it)[1][1] for it in ["PLAIN", "LZ4"]] == [b"plain", b"lz4"]
 
-    def test_a_server_that_reports_no_tags_is_asked_once(self) -> None:
-        refusals = []
-
-        class Released:
-            def execute_command(self, *words: object, **options: object) -> object:
-                if "WITHTAGS" in words:
-                    refusals.append(words)
-                    raise redis.ResponseError("syntax error")
-                return server().ask(*words, **options)
-
-        cache, rows = Cache(Released(), next(names)), [2, 1]
-        with self.assertLogs("larder_cache"):
-            for expected in [1, 2]:
-                cache.set("part", rows.pop(), ttl=600, tags=["t"])
-                assert cache.get_or_load("k", lambda _: cache.get_or_load("part", str, ttl=600, tags=["t"]), ttl=600) == cache.get("k") == expected
-                cache.invalidate_tags("t")
-        assert len(refusals) == 1 and not cache.stats()["waits"]
-
 
 class LocalCopies(unittest.TestCase):
     @each(["threads", "ioredis"])

@@ -85,7 +85,7 @@ def write(path: Path) -> None:
         queue.write(key, value)
     run_node("write", server)
     # Without their entries, the queues have the only copies of their writes.
-    keys = sorted(key for key in server.client.keys() if b"-queue:" not in key)
+    keys = sorted(key for key in server.client.scan_iter() if b"-queue:" not in key)
     path.write_text("".join(f"{quote(key, safe=':{}')} {server.client.dump(key).hex()}\n" for key in keys))
 
 

@@ -17,7 +17,7 @@ class TagsUnsupported extends CacheError {
   name = "TagsUnsupported";
 
   constructor() {
-    super("tags need Larder on every node, and before release 0.8 its option 'cache-tags yes'");
+    super("tags need Larder on every node");
   }
 }
 

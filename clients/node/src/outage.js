@@ -46,7 +46,7 @@ class Outage {
       freshUntil: isUndated && same ? Math.min(freshUntil, same.freshUntil) : freshUntil,
       // Without a copy, the entry would keep the client's whole read buffer alive.
       data: same ? same.data : data && Buffer.from(data),
-      tags: this.store.lacksTags() ? undefined : tags,
+      tags,
     });
     if (this.#copies.size > this.size) {
       const [oldest] = this.#copies.keys();

@@ -47,7 +47,7 @@ class Replicas {
       // Redis and Valkey lack the command too, but can serve their plain values.
       await primary.peek(name, false);
       if (primary.isPlain()) return;
-      primary.warnOnce("replicas", "'readClient' is not used, because its server lacks CACHE.PEEK, which needs Larder 0.8.");
+      primary.warnOnce("replicas", "'readClient' is not used, because its server lacks CACHE.PEEK, and so cannot read Larder's entries.");
     } else {
       primary.warn("A replica has failed, so reads go to the primary", error);
     }

@@ -33,8 +33,6 @@ const PROBE_INTERVAL = 5;
 const WARNING_INTERVAL = 10;
 const SERVER_LEASE = 10;
 const RESTS_MAX = 10_000;
-/** A token of this length has no position in the server's log of tags, so it cannot store any. */
-const UNTAGGED_TOKEN = 16;
 /** After a value of this size, a cache asks for compressed values, which another process may have stored. */
 const LARGE = 16 << 10;
 /** The keys of a write-behind queue contain this, and no pattern deletes them. */
@@ -45,7 +43,7 @@ const SET_COMPRESSED = `
 local stored = redis.call('CACHE.SET', KEYS[1], unpack(ARGV))
 if stored == 1 then redis.call('SETRANGE', KEYS[1], 3, string.char(0x32)) end
 return stored`;
-const OTHER_FORMAT = /not a cache entry|larder-client|entry is damaged|tags are off/;
+const OTHER_FORMAT = /not a cache entry|larder-client|entry is damaged/;
 
 /** @param {Entry["state"]} state @param {number} validAt @param {Buffer | null} token @returns {Entry} */
 const empty = (state, validAt = -Infinity, token = null) => ({ state, validAt, data: null, token, value: null });
@@ -90,7 +88,6 @@ class Store {
   #pausedUntil = 0;
   #plainUntil = 0;
   #quietUntil = 0;
-  #untaggedUntil = 0;
   /** The details cost a hit a tenth more, so a cache asks for them only once it has a use for them. */
   #wantsDetails;
   /** Until these times, a key whose refresh has failed is not refreshed again. The earliest comes first. @type {Map<string, number>} */
@@ -147,11 +144,6 @@ class Store {
   /** Whether the server has only GET and SET. */
   isPlain() {
     return now() < this.#plainUntil;
-  }
-
-  /** Whether the server's replies lack the tags of their entries. */
-  lacksTags() {
-    return now() < this.#untaggedUntil;
   }
 
   /** After several timeouts in a row, only one read per pause tries the server. */
@@ -217,17 +209,11 @@ class Store {
    * @param {string} name @param {string[]} options
    */
   #askEntry(name, options, shares = false) {
-    const isNested = outerLoads().length > 0;
-    const wantsTags = (shares || isNested || this.#settings.localTtl || this.#settings.outageTtl || !this.backlog.isEmpty) && now() >= this.#untaggedUntil;
+    const wantsTags = shares || outerLoads().length > 0 || this.#settings.localTtl || this.#settings.outageTtl || !this.backlog.isEmpty;
     const words = ["CACHE.GET", name, ...options];
     if (wantsTags || this.#wantsDetails) words.push("DETAILS", "LZ4");
-    if (!wantsTags) return this.#driver.send(words, name);
-    return this.#driver.send([...words, "WITHTAGS"], name).catch((error) => {
-      if (!/syntax error/.test(`${error}`)) throw error;
-      this.#untaggedUntil = now() + PROBE_INTERVAL;
-      if (isNested) this.warnOnce("inheritance", "The server is older than 0.8, so an outer value inherits only the tags that its parts' calls name.");
-      return this.#driver.send(words, name);
-    });
+    if (wantsTags) words.push("WITHTAGS");
+    return this.#driver.send(words, name);
   }
 
   /** Only the details tell whether the record of an absent value is stale. With a token, it counts as stale. @param {any[]} reply */
@@ -276,7 +262,7 @@ class Store {
    * @param {string[]} own @param {Set<string>} inherited @param {Entry[]} entries
    */
   tagsToStore(own, inherited, entries) {
-    return entries.some(({ token }) => token && token.length > UNTAGGED_TOKEN) ? [...new Set([...own, ...inherited])] : own;
+    return entries.some(({ token }) => token) ? [...new Set([...own, ...inherited])] : own;
   }
 
   /** @param {string[]} tags */
@@ -397,7 +383,7 @@ class Store {
   }
 
   /**
-   * Takes the lease even of a fresh entry. Returns undefined if the server cannot do that, or the entry is unreadable.
+   * Takes the lease even of a fresh entry. Returns undefined if the entry is unreadable.
    * @param {string} name @param {boolean} hasTags @returns {Promise<Entry | undefined>}
    */
   async force(name, hasTags) {
@@ -408,7 +394,7 @@ class Store {
       if (!data) return empty(token ? "miss" : "busy", sent, token);
       return token ? this.#hit(sent, data, token, state) : empty("down");
     } catch (error) {
-      if (/syntax error/.test(`${error}`) || OTHER_FORMAT.test(`${error}`)) return undefined;
+      if (OTHER_FORMAT.test(`${error}`)) return undefined;
       if (!isUnknown(error)) return this.#failed(error);
     }
     this.#fallBack(hasTags);
@@ -419,7 +405,7 @@ class Store {
   async reserve(name) {
     return this.#send("CACHE.RESERVE", name, `${millis(this.#settings.lease)}`).catch((error) => {
       refuseShared(error);
-      if (isUnknown(error)) this.warnOnce("reserve", "The server lacks CACHE.RESERVE, which needs Larder 0.8. A write-through only invalidates its key.");
+      if (isUnknown(error)) this.warnOnce("reserve", "The server lacks CACHE.RESERVE. A write-through only invalidates its key.");
     });
   }
 
@@ -429,7 +415,7 @@ class Store {
    */
   #hit(validAt, reply, token, state) {
     try {
-      const unreported = !state || validAt < this.#untaggedUntil ? [] : undefined;
+      const unreported = state ? undefined : [];
       if (!Array.isArray(reply)) {
         if (reply && reply.length > LARGE) this.#wantsDetails = true;
         return { state: "hit", validAt, data: reply, token, value: this.decode(reply), isStale: state && state.length !== "hit".length, tags: unreported };
@@ -485,7 +471,6 @@ class Store {
       }
       return "stored";
     } catch (error) {
-      if (tags.length && /tags are off|syntax error/.test(`${error}`)) throw new TagsUnsupported();
       this.warn("A loaded value was not stored", error);
       void this.release(name, entry);
       return "failed";
@@ -500,7 +485,7 @@ class Store {
     try {
       if (!Number(await this.#set(name, data, times, tags, condition))) this.count("refusedStores");
     } catch (error) {
-      if (tags.length && (UNKNOWN.test(`${error}`) || /tags are off|syntax error/.test(`${error}`))) throw new TagsUnsupported();
+      if (tags.length && UNKNOWN.test(`${error}`)) throw new TagsUnsupported();
       if (UNKNOWN.test(`${error}`)) {
         this.#fallBack(false);
         await this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(times.ttl)}`);
@@ -511,20 +496,6 @@ class Store {
         refuseShared(error);
         throw error;
       }
-    }
-  }
-
-  /**
-   * Stores a value that was loaded without a lease. Its source has not changed, so other regions keep their copies.
-   * @param {string} name @param {Buffer | null} data @param {{ttl: number, stale: number}} times @param {string[]} tags
-   */
-  async putLoaded(name, data, times, tags) {
-    try {
-      await this.put(name, data, times, tags, ["LOCAL"]);
-    } catch (error) {
-      // A server of 0.7 lacks the option, and keeps every such store in its region.
-      if (!(error instanceof TagsUnsupported || /syntax error/.test(`${error}`))) throw error;
-      await this.put(name, data, times, tags);
     }
   }
 
@@ -622,7 +593,7 @@ class Store {
       await (patience ? this.#askPatiently(words, patience) : this.#driver.send(words));
       return true;
     } catch (error) {
-      if (UNKNOWN.test(`${error}`) || /tags are off/.test(`${error}`)) return false;
+      if (UNKNOWN.test(`${error}`)) return false;
       throw error;
     }
   }

@@ -89,11 +89,10 @@ class PlainValues(Store):
                 "MATCH", pattern, *["KEEPSHARED"] * keeps_shared, socket_timeout=socket_timeout
             )
         except ResponseError as error:
-            lacks_option = keeps_shared and says(error, "takes either MATCH")  # Larder 0.7
-            if not lacks_option and not says(error, "MIXED") and not isinstance(error, NoPermissionError):
+            if not says(error, "MIXED") and not isinstance(error, NoPermissionError):
                 raise
             if not is_region(self.runtime.client):
-                return await self.delete_on_server(pattern, socket_timeout, False) if lacks_option else None
+                return None
             if not keeps_shared:
                 raise
             # Nothing else reaches the other regions and spares the shared keys.

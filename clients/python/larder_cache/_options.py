@@ -25,7 +25,7 @@ class CacheTimeout(CacheError, TimeoutError):
 
 
 class TagsUnsupported(CacheError):
-    """The server is not Larder, or has tags turned off."""
+    """The server is not Larder."""
 
 
 class Options(TypedDict, total=False):

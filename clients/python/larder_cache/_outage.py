@@ -28,7 +28,6 @@ class Outage:
     def keep(self, name: str, entry: Entry, valid_at: float = -math.inf) -> None:
         """Takes a hit or a loaded value. A local copy is known to be valid until a later time than that of its read."""
         valid_at, fresh_until = max(valid_at, entry.valid_at), entry.fresh_until
-        tags = None if now() < self.store.untagged_until else entry.tags
         with self.lock:
             old = self.copies.get(name)
             if old and old.valid_at > valid_at:
@@ -39,7 +38,7 @@ class Outage:
                 if not old or old.data != entry.data:
                     return
                 fresh_until = min(fresh_until, old.fresh_until)
-            self.copies[name] = Entry("hit", valid_at, entry.data, fresh_until=fresh_until, tags=tags)
+            self.copies[name] = Entry("hit", valid_at, entry.data, fresh_until=fresh_until, tags=entry.tags)
             if len(self.copies) > self.size:
                 self.copies.popitem(last=False)
 

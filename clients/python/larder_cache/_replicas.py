@@ -10,7 +10,7 @@ from ._store import DETAILS, PROBE_INTERVAL, Entry, Store, is_unknown, says
 
 # The reader port stops using a replica that is about this far behind.
 LAG = 2
-TOO_OLD = "'read_client' is not used, because its server lacks CACHE.PEEK, which needs Larder 0.8."
+NOT_LARDER = "'read_client' is not used, because its server lacks CACHE.PEEK, and so cannot read Larder's entries."
 
 
 class Replicas:
@@ -63,4 +63,4 @@ class Replicas:
             await self.primary.peek(name)
             if now() >= self.primary.plain_until:
                 self.unused_until = now() + PROBE_INTERVAL
-                self.primary.warn_once(TOO_OLD)
+                self.primary.warn_once(NOT_LARDER)

@@ -40,22 +40,19 @@ WARNING_INTERVAL = 10
 TAGS_MAX = 1024
 SERVER_LEASE = 10
 RESTS_MAX = 10_000
-# A token of this length has no position in the server's log of tags, so it cannot store any.
-UNTAGGED_TOKEN = 16
 # After a value of this size, a cache asks for compressed values, which another process may have stored.
 LARGE = 16 << 10
 LZ4_EXPANSION_MAX = 256
 HAS_LZ4 = find_spec("lz4") is not None
 DETAILS = ("DETAILS", "LZ4" if HAS_LZ4 else "PLAIN")
-NO_INHERITANCE = "The server is older than 0.8, so an outer value inherits only the tags that its parts' calls name."
 # CACHE.SET has no option for this. Byte 3 of an entry tells the server and the Rust client that its value is an LZ4 block.
 SET_COMPRESSED = """
 local stored = redis.call('CACHE.SET', KEYS[1], unpack(ARGV))
 if stored == 1 then redis.call('SETRANGE', KEYS[1], 3, string.char(0x32)) end
 return stored"""
 SHARED = "cannot be merged between regions"
-OTHER_FORMAT = ("not a cache entry", "larder-client", "entry is damaged", "tags are off")
-NO_TAGS = "tags need Larder on every node, and before release 0.8 its option 'cache-tags yes'"
+OTHER_FORMAT = ("not a cache entry", "larder-client", "entry is damaged")
+NO_TAGS = "tags need Larder on every node"
 # What has become of a loaded value. The server refuses it if its lease has ended.
 Outcome = Literal["stored", "refused", "failed"]
 
@@ -140,7 +137,7 @@ class Store:
         self.failures = 0
         # The cache rides out an outage, and no read asks the server.
         self.is_out = False
-        self.paused_until = self.plain_until = self.untagged_until = self.quiet_until = -math.inf
+        self.paused_until = self.plain_until = self.quiet_until = -math.inf
         self.compress_above = None if is_in_memory(runtime.client) else settings.compress_above
         # The details cost a hit a tenth more, so a cache asks for them only once it has a use for them.
         self.keeps_copies = bool(settings.local_ttl or settings.outage_ttl)
@@ -271,21 +268,15 @@ class Store:
 
     async def ask_entries(self, commands: list[Command], shares: bool = False) -> list[Any]:
         """Sends CACHE.GET. The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process."""
-        wants_tags = shares or builders() or self.keeps_copies or self.backlog.groups
-        if wants_tags and now() >= self.untagged_until:
-            replies = await self.send([(*it, *DETAILS, "WITHTAGS") for it in commands])
-            if again := [at for at, reply in enumerate(replies) if says(reply, "syntax error")]:
-                self.untagged_until = now() + PROBE_INTERVAL
-                if builders():
-                    self.warn_once(NO_INHERITANCE)
-        elif self.wants_details:
+        if shares or builders() or self.keeps_copies or self.backlog.groups:
+            return await self.send([(*it, *DETAILS, "WITHTAGS") for it in commands])
+        if self.wants_details:
             return await self.send([(*it, *DETAILS) for it in commands])
-        else:
-            replies = await self.send(commands)
-            # Only the details tell whether the record of an absent value is stale.
-            again = [
-                at for at, reply in enumerate(replies) if type(reply) is list and reply[0] == b"absent" and not reply[2]
-            ]
+        replies = await self.send(commands)
+        # Only the details tell whether the record of an absent value is stale.
+        again = [
+            at for at, reply in enumerate(replies) if type(reply) is list and reply[0] == b"absent" and not reply[2]
+        ]
         if again:
             self.wants_details = True
             for at, reply in zip(again, await self.send([(*commands[at], *DETAILS) for at in again])):
@@ -357,12 +348,12 @@ class Store:
         return Entry("down") if entry.tags and self.backlog.has_any_tag(entry.tags) else entry
 
     async def force(self, name: str, has_tags: bool) -> Entry | None:
-        """Takes the lease even of a fresh entry. Returns None if the server cannot do that, or the entry is unreadable."""
+        """Takes the lease even of a fresh entry. Returns None if the entry is unreadable."""
         if self.is_out or self.bypasses(name):
             return Entry("down")
         sent = now()
         [reply] = await self.send([("CACHE.GET", name, *self.lease, "FORCE", *DETAILS)])
-        if says(reply, "syntax error", *OTHER_FORMAT):
+        if says(reply, *OTHER_FORMAT):
             return None
         if isinstance(reply, Exception):
             entry = await self.recover(name, reply, has_tags, sent)
@@ -375,9 +366,7 @@ class Store:
     async def reserve(self, name: str) -> bytes | None:
         [reply] = await self.send([("CACHE.RESERVE", name, millis(self.settings.lease))])
         if is_unknown(reply):
-            self.warn_once(
-                "The server lacks CACHE.RESERVE, which needs Larder 0.8. A write-through only invalidates its key."
-            )
+            self.warn_once("The server lacks CACHE.RESERVE. A write-through only invalidates its key.")
         elif isinstance(reply, Exception):
             refuse_shared(reply)
         return None if isinstance(reply, Exception) else bytes(reply)
@@ -404,7 +393,7 @@ class Store:
         """`data` and `state` are parts of a reply of CACHE.GET. A plain value has no state."""
         try:
             entry = Entry("hit", sent, data, token, None, state is not None and state != b"hit")
-            if state is None or sent < self.untagged_until:
+            if state is None:
                 entry.tags = ()
             if type(data) is list:
                 entry.data = decompress(data[2]) if data[1] == b"lz4" else data[2]
@@ -449,7 +438,7 @@ class Store:
 
     def tags_to_store(self, own: Sequence[str], inherited: Iterable[str], entries: Iterable[Entry]) -> list[str]:
         """A server without tags cannot have stored the tagged parts, so those lie elsewhere and are out of reach."""
-        has_tags = any(len(entry.token or b"") > UNTAGGED_TOKEN for entry in entries)
+        has_tags = any(entry.token for entry in entries)
         return list(dict.fromkeys([*own, *inherited])) if has_tags else list(own)
 
     def accepts_tags(self, tags: Sequence[str]) -> bool:
@@ -499,10 +488,7 @@ class Store:
         """Returns the keys that have no older value any more. The server sees to that if it refuses a condition."""
         commands = {name: self.set_command(name, *it, tags, condition) for name, it in values.items()}
         replies = dict(zip(commands, await self.send(list(commands.values()))))
-        if refusal := next(
-            (it for it in replies.values() if tags and (is_unknown(it) or says(it, "tags are off", "syntax error"))),
-            None,
-        ):
+        if tags and (refusal := next(filter(is_unknown, replies.values()), None)):
             raise TagsUnsupported(NO_TAGS) from refusal
         again = {name: commands[name] for name, reply in replies.items() if says(reply, *OTHER_FORMAT, "WRONGTYPE")}
         await self.delete(list(again))
@@ -529,8 +515,6 @@ class Store:
         sent, unstored = now(), {}
         outcomes: dict[str, Outcome] = dict.fromkeys(entries, "stored")
         for (name, entry), reply in zip(entries.items(), await self.send(commands)):
-            if tags and says(reply, "tags are off", "syntax error"):
-                raise TagsUnsupported(NO_TAGS) from reply
             if isinstance(reply, Exception):
                 self.warn("A loaded value was not stored", reply)
                 unstored[name], outcomes[name] = entry, "failed"
@@ -630,7 +614,7 @@ class Store:
                     return int(await ask_patiently(self.runtime.client, socket_timeout, "CACHE.INVALIDATE", *selection))
                 return int(await self.runtime.send_to_any(("CACHE.INVALIDATE", *selection), self.settings.timeout))
             except self.errors as error:
-                if is_unknown(error) or says(error, "tags are off"):
+                if is_unknown(error):
                     return None
                 if not self.is_pool_full(error) or now() >= deadline:
                     raise

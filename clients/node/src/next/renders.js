@@ -172,7 +172,8 @@ class Renders {
         if (replaces) await revalidations.markReplaced(replaces);
         // The server's index only frees the memory of expired entries early, so an entry can do without it.
         const indexed = revalidations.scoped(tags).slice(0, TAGS_MAX);
-        await store.putLoaded(name, data, { ttl: Math.min(ttl, settings.maxTtl), stale: 0 }, indexed);
+        // The source has not changed, so other regions keep their copies.
+        await store.put(name, data, { ttl: Math.min(ttl, settings.maxTtl), stale: 0 }, indexed, ["LOCAL"]);
         await this.locks.clear(name);
       }
       return verdict === "fresh";

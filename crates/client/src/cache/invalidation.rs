@@ -119,7 +119,7 @@ impl Store {
 
     /// Deletes the entries that CACHE.SET has stored with a tag. Stamps must keep working where the servers lack that.
     pub(super) async fn invalidate_indexed(&self, name: &str) -> Result<()> {
-        const UNSUPPORTED: [&str; 3] = ["unknown command", "unsupported command", "tags are off"];
+        const UNSUPPORTED: [&str; 2] = ["unknown command", "unsupported command"];
         // No entry has a longer tag.
         if name.len() > usize::from(u8::MAX) {
             return Ok(());
