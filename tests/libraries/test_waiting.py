@@ -91,14 +91,25 @@ class Waiting(unittest.TestCase):
             one.loads("k", 2, "t")
 
     @each([*LANGUAGES, *DOUBLES])
-    def test_each_waiter_loads_for_itself_in_the_end(self, one: Worker) -> None:
+    def test_the_pause_between_further_loads_doubles(self, one: Worker) -> None:
         for keys in ["k", "k l"]:
             one.open(max_wait=SHORT)
+            began = time.monotonic()
             for call in "abcd":
                 one.tell(f"call {call} {keys}")
             assert {one.next() for _ in "abcd"} == {f"load {call}" for call in "abcd"}
+            # This is a lower bound, which a busy machine cannot break. The age of a lease has whole milliseconds.
+            assert time.monotonic() - began > SHORT * (1 + 2 + 4) - 0.005
             for call in "abcd":
                 finish(one, call, "fail")
+
+    @each(["asyncio", "ioredis", "rust"])
+    def test_a_waiter_that_has_begun_to_load_takes_an_earlier_value(self, one: Worker) -> None:
+        first = worker("threads").open(one.open(max_wait=SHORT).name)
+        begin(first, "a")
+        begin(one, "b")
+        finish(first, "a", 1)
+        one.expect("got b 1")
 
     @each(LANGUAGES)
     def test_the_wait_counts_from_the_start_of_the_lease(self, one: Worker) -> None:

@@ -8,11 +8,10 @@ const { TIMER_MAX, millis, now } = require("./waiting.js");
 
 /**
  * @import { Entry } from "./store.js"
- * @typedef {{entry: Entry, began: number, abortUnlessWanted: () => void}} Running A load of one key in this process.
+ * @typedef {{entry: Entry, created: number, began: number, abortUnlessWanted: () => void}} Running A load of one key in this process. It may wait for `maxLoads` before it begins.
  */
 
 const LEASE_ID_LENGTH = 16;
-const LARGE_CROWD = 16;
 
 /** The callers and loads of one missing key in this process. */
 class Crowd {
@@ -102,46 +101,35 @@ class Waiter {
     return seen.state === "down" || seen.validAt > Math.max(this.began, changedAt);
   }
 
-  aloneAt() {
-    // An invalidation makes loads start over. A crowd that is too large to load one by one gives them the time for that.
-    const isPatient = this.#isVoided && this.crowd.waiters > Math.min(LARGE_CROWD, this.settings.maxFallbackLoads);
-    return this.shareAt + this.settings.maxWait * (isPatient ? 2 : 1);
-  }
-
-  /** When the passing of time alone may change the step. @param {number} after */
-  nextChange(after) {
-    return Math.min(...[this.shareAt, this.aloneAt(), ...this.crowd.loads.map((load) => this.#overdueAt(load))].filter((it) => it > after));
-  }
-
-  step() {
-    if (this.isInformed() && this.#shouldLoadForAll()) return "load for all";
-    // A load before the first poll would have no token.
-    const hasPolled = this.crowd.seen.state !== "busy" || this.crowd.seen.validAt > this.began;
-    return hasPolled && now() >= this.aloneAt() ? "load alone" : "wait";
-  }
-
-  /** @param {Running} load */
-  #overdueAt(load) {
-    return load.began + Math.min(this.settings.maxWait, this.settings.timeout);
-  }
-
-  #shouldLoadForAll() {
+  /** When this waiter starts a load for its crowd, unless a value or another reply arrives first. */
+  loadsAt() {
     const { seen, loads } = this.crowd;
+    // A load before the first poll would have no token.
+    if (!this.isInformed()) return Infinity;
     // Without leases, only the loads of this process count.
-    if (seen.state !== "busy") return !loads.length || (now() < this.aloneAt() && loads.every((load) => now() >= this.#overdueAt(load)));
+    if (seen.state !== "busy") return this.#after(loads, loads.length - 1);
     if (seen.lease) {
       this.#awaited ??= seen.lease.id;
       this.#isVoided ||= seen.lease.id !== this.#awaited;
       this.shareAt = Math.min(this.shareAt, Math.max(this.began, seen.lease.began + this.settings.maxWait));
     }
-    return (this.#isVoided || now() >= this.shareAt) && !loads.some((load) => this.#isSecondChance(load));
+    const further = loads.filter((load) => this.#isSecondChance(load));
+    const shared = further.filter((load) => !ownsLease(load.entry));
+    return Math.max(this.#isVoided ? -Infinity : this.shareAt, this.#after(further, shared.length));
+  }
+
+  /** The end of the pause after the last of these loads. Its bound leaves each caller the time for a load. @param {Running[]} loads @param {number} doublings */
+  #after(loads, doublings) {
+    const { maxWait, timeout } = this.settings;
+    const first = Math.min(maxWait, timeout);
+    return loads.length ? loads[loads.length - 1].created + Math.min(first * 2 ** doublings, Math.max(first, timeout / 2)) : -Infinity;
   }
 
   /** Whether a load is not the one that this waiter has given up on, and can still give it a valid value. @param {Running} load */
   #isSecondChance(load) {
     const lease = load.entry.lease?.id ?? load.entry.token?.toString("latin1", 0, LEASE_ID_LENGTH);
     if (ownsLease(load.entry) && (this.#awaited ?? lease) === lease) return false;
-    return load.began > this.began || (lease === this.crowd.seen.lease?.id && now() < this.#overdueAt(load));
+    return load.began > this.began || lease === this.crowd.seen.lease?.id;
   }
 }
 

@@ -31,7 +31,7 @@ export interface Options {
   codec?: Codec;
   /** Caches with the same scope share their tags. The default is the cache's name. */
   tagScope?: string;
-  /** After this time the waiters for another caller's load share one of their own, and after twice this time each loads: 2, or a third of a shorter `timeout`. */
+  /** After this time the waiters for another caller's load share one of their own, and start one more after twice this time, and so on: 2, or a third of a shorter `timeout`. */
   maxWait?: number;
   /** The deadline of each call: 30, or three times `maxWait` if that is more. */
   timeout?: number;
@@ -43,7 +43,7 @@ export interface Options {
   maxLoadTime?: number;
   /** The most concurrent loads of any kind. Further ones wait until their `timeout`: no limit. */
   maxLoads?: number;
-  /** The most concurrent loads while the server is unavailable, or of callers that have waited twice: no limit. */
+  /** The most concurrent loads while the server is unavailable: no limit. */
   maxFallbackLoads?: number;
   /** Refreshes a value in the background while its caller gets the old one: false. The loader must then not depend on its caller's request. */
   backgroundRefresh?: boolean;

@@ -10,6 +10,8 @@ const { TIMER_MAX, millis, now, unlessAborted, within } = require("./waiting.js"
  * @import { Crowd } from "./crowd.js"
  */
 
+const ARRIVAL_POLL = 0.1;
+
 /** @type {AsyncLocalStorage<Load[]>} */
 const context = new AsyncLocalStorage();
 let runningLoads = 0;
@@ -65,6 +67,8 @@ class Load {
   isDone = false;
   /** It counts for `maxLoads`. */
   hasSlot = false;
+  /** It counts for `maxFallbackLoads`. */
+  hasPermit = false;
   /** The tags of the cached values that the loader has read, with their scopes. @type {Set<string>} */
   inherited = new Set();
   /** The call's tags, and those that the loader has added. @type {string[]} */
@@ -80,23 +84,24 @@ class Load {
   /** @type {NodeJS.Timeout | undefined} */
   #renewal;
 
-  /** @param {Parts} parts @param {Call} call @param {(Item & {crowd: Crowd})[]} items @param {boolean} hasPermit */
-  constructor(parts, call, items, hasPermit) {
+  /** @param {Parts} parts @param {Call} call @param {(Item & {crowd: Crowd})[]} items */
+  constructor(parts, call, items) {
     this.parts = parts;
     this.call = call;
     this.#tags = [...call.tags];
-    this.items = items.map((item) => ({ ...item, began: Infinity, abortUnlessWanted: () => this.#abortUnlessWanted() }));
+    this.items = items.map((item) => ({ ...item, created: now(), began: Infinity, abortUnlessWanted: () => this.#abortUnlessWanted() }));
     this.names = new Set(items.map(({ name }) => name));
-    this.hasPermit = hasPermit;
     this.waited = now() - call.began;
-    this.#sharesError = !call.isBatch && !hasPermit;
+    this.#sharesError = !call.isBatch;
     for (const item of this.items) item.crowd.loads.push(item);
   }
 
   /** Returns the loaded entries, or the cached ones if a refresh fails. @returns {Promise<Item[]>} */
   async values() {
     try {
-      return await within(unlessAborted(this.#run(), this.call.signal), this.call.deadline - now());
+      const isFurther = !this.call.isWarming && this.items.every(({ entry }) => entry.state === "busy");
+      const loaded = isFurther ? this.#firstValues(this.#run()) : this.#run();
+      return await within(unlessAborted(loaded, this.call.signal), this.call.deadline - now());
     } catch (error) {
       // A load that outlives its caller may fail only because that caller's connections are closed.
       this.#sharesError = false;
@@ -105,6 +110,28 @@ class Load {
       for (const { entry } of this.items) if (entry.isStale) this.parts.store.count("staleHits");
       return this.items;
     }
+  }
+
+  /** A waiter that has started a load still takes the first value that arrives. @param {Promise<Item[]>} own */
+  async #firstValues(own) {
+    const ended = own.then(() => true, () => true);
+    while (now() < this.call.deadline && !(await within(ended, ARRIVAL_POLL).catch(() => false))) {
+      const stored = await this.#storedByOthers();
+      if (!stored || this.#hasLoaded) continue;
+      this.#sharesError = false;
+      return stored;
+    }
+    return own;
+  }
+
+  async #storedByOthers() {
+    const found = [];
+    for (const { key, name } of this.items) {
+      const entry = await this.parts.store.peek(name, false);
+      if (entry.state !== "hit" || !accepts(this.call, entry)) return undefined;
+      found.push({ key, name, entry });
+    }
+    return found;
   }
 
   async #hasCachedValues() {

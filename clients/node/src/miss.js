@@ -12,8 +12,6 @@ const { POLL, now, unlessAborted } = require("./waiting.js");
  * @typedef {{key: Item["key"], name: string, crowd: Crowd, waiter: Waiter, reply?: Entry}} Place A key that has no value yet.
  */
 
-const PERMIT_POLL = 0.1;
-
 class Miss {
   /** @type {Set<Place>} */
   #places = new Set();
@@ -38,10 +36,9 @@ class Miss {
       for (const item of items) this.#join(item);
       while (this.#places.size) {
         this.call.signal?.throwIfAborted();
-        const decided = now();
         const load = this.#chooseLoad(this.#collect());
         if (load) for (const { name, entry } of await load.values()) this.#values.set(name, handed(this.parts, entry, this.call).value);
-        else if (this.#places.size) await this.#wait(decided);
+        else if (this.#places.size) await this.#wait();
       }
       return this.#values;
     } finally {
@@ -121,28 +118,23 @@ class Miss {
 
   /** Loading its own keys before it waits keeps two overlapping batches from waiting for each other. @param {Map<Place, Entry>} own */
   #chooseLoad(own) {
-    const { fallbackLoads, settings, store } = this.parts;
+    const { settings, store } = this.parts;
     const others = [...this.#places].filter((place) => !own.has(place));
-    const steps = others.map(({ waiter }) => waiter.step());
-    let givesUp = steps.includes("load for all");
-    let hasPermit = false;
-    if (!givesUp && steps.includes("load alone")) {
-      givesUp = own.size > 0 || this.#outer.some((load) => load.hasPermit) || (hasPermit = fallbackLoads.tryAcquire());
-    }
+    const givesUp = others.some(({ waiter }) => now() >= waiter.loadsAt());
     // A batch takes all its keys along, because a load for each in turn would add up.
     for (const place of givesUp ? others : []) {
       own.set(place, place.crowd.seen);
       if (place.crowd.seen.state !== "busy" || now() < place.waiter.shareAt) continue;
-      store.warnOnce("wait", `A load took longer than 'maxWait' (${settings.maxWait} s), so other callers load too. Raise that option if your loads are this slow.`);
+      store.warnOnce("wait", `A load took longer than 'maxWait' (${settings.maxWait} s), so waiting processes load too. Raise that option if your loads are this slow.`);
     }
     if (!own.size) return undefined;
-    const load = new Load(this.parts, this.call, [...own].map(([{ key, name, crowd }, entry]) => ({ key, name, crowd, entry })), hasPermit);
+    const load = new Load(this.parts, this.call, [...own].map(([{ key, name, crowd }, entry]) => ({ key, name, crowd, entry })));
     for (const place of own.keys()) this.#leave(place);
     return load;
   }
 
-  /** Returns when the decision may have changed. A batch polls for itself. @param {number} decided */
-  async #wait(decided) {
+  /** Returns when the decision may have changed. A batch polls for itself. */
+  async #wait() {
     const { call, parts: { store } } = this;
     const [{ crowd, waiter }] = this.#places;
     if (!this.#hasWaited) store.count("waits");
@@ -154,10 +146,8 @@ class Miss {
       until = this.#pollAt;
     } else if (!waiter.isInformed()) {
       until = now() + POLL;
-    } else if (now() >= waiter.aloneAt()) {
-      until = now() + PERMIT_POLL;
     }
-    return unlessAborted(crowd.sleep(Math.min(until, call.deadline, waiter.nextChange(decided))), call.signal);
+    return unlessAborted(crowd.sleep(Math.min(until, call.deadline, waiter.loadsAt())), call.signal);
   }
 
   async #poll() {

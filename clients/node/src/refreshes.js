@@ -33,7 +33,7 @@ class Refreshes {
   /** @param {Parts} parts @param {Call} call @param {Item[]} items */
   start(parts, call, items) {
     if (this.#running.size >= parts.settings.maxRefreshes || this.#isClosed) return false;
-    const load = new Load(parts, call, items.map((item) => ({ ...item, crowd: Crowd.of(parts.crowds, item.name) })), false);
+    const load = new Load(parts, call, items.map((item) => ({ ...item, crowd: Crowd.of(parts.crowds, item.name) })));
     const ended = load.inBackground().catch((error) => parts.store.warn("A refresh failed, so the cached value is served", error));
     this.#running.set(load, ended.finally(() => this.#running.delete(load)));
     return true;

@@ -13,7 +13,7 @@ function settingsFor(name, options) {
   const settings = {
     codec: defaultCodec,
     tagScope: name,
-    // The deadline must leave time for both waits and a load.
+    // The deadline must leave time for two waits and a load.
     maxWait: Math.min(MAX_WAIT, (options.timeout ?? Infinity) / 3),
     timeout: Math.max(30, 3 * (options.maxWait ?? 0)),
     requestTimeout: 2,

@@ -7,7 +7,7 @@ A load may have begun before an invalidation, even one by another process. A cal
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any
 
 from ._options import Settings
 from ._parts import Parts
@@ -15,8 +15,6 @@ from ._runtime import now
 from ._store import Entry
 
 LEASE_ID_LENGTH = 16
-LARGE_CROWD = 16
-Step = Literal["wait", "load for all", "load alone"]
 
 
 @dataclass(slots=True, eq=False)
@@ -25,6 +23,8 @@ class Running:
 
     entry: Entry
     cancel_unless_wanted: Callable[[], None]
+    # It may wait for `max_loads` between these times.
+    created: float
     began: float = math.inf
 
     @property
@@ -86,39 +86,28 @@ class Waiter:
         seen = self.crowd.seen
         return seen.state == "down" or seen.valid_at > max(self.began, self.crowd.changed_at)
 
-    def alone_at(self) -> float:
-        # An invalidation makes loads start over. A crowd that is too large to load one by one gives them the time for that.
-        is_patient = self.is_voided and self.crowd.waiters > min(LARGE_CROWD, self.settings.max_fallback_loads)
-        return self.share_at + self.settings.max_wait * (2 if is_patient else 1)
-
-    def overdue_at(self, load: Running) -> float:
-        return load.began + min(self.settings.max_wait, self.settings.timeout)
-
-    def next_change(self, after: float) -> float:
-        """When the passing of time alone may change the step."""
-        moments = (self.share_at, self.alone_at(), *map(self.overdue_at, self.crowd.loads))
-        return min((moment for moment in moments if moment > after), default=math.inf)
-
-    def step(self) -> Step:
-        if self.is_informed() and self.should_load_for_all():
-            return "load for all"
-        # A load before the first poll would have no token.
-        has_polled = self.crowd.seen.state != "busy" or self.crowd.seen.valid_at > self.began
-        return "load alone" if has_polled and now() >= self.alone_at() else "wait"
-
-    def should_load_for_all(self) -> bool:
+    def loads_at(self) -> float:
+        """When this waiter starts a load for its crowd, unless a value or another reply arrives first."""
         seen, loads = self.crowd.seen, self.crowd.loads
         if seen.state != "busy":
             # There are no leases, so only the loads of this process count.
-            return not loads or now() < self.alone_at() and all(now() >= self.overdue_at(load) for load in loads)
+            return loads[-1].created + self.settings.pause_after(len(loads) - 1) if loads else -math.inf
         if seen.lease:
             self.awaited = self.awaited or seen.lease
             self.is_voided |= seen.lease != self.awaited
             self.share_at = min(self.share_at, max(self.began, seen.leased_at + self.settings.max_wait))
-        return (self.is_voided or now() >= self.share_at) and not any(map(self.is_second_chance, loads))
+        given_up_at = -math.inf if self.is_voided else self.share_at
+        if not (further := list(filter(self.is_second_chance, loads))):
+            return given_up_at
+        shared = sum(not load.entry.owns_lease() for load in further)
+        return max(given_up_at, further[-1].created + self.settings.pause_after(shared))
+
+    def is_due(self) -> bool:
+        # A load before the first poll would have no token.
+        return self.is_informed() and now() >= self.loads_at()
 
     def is_second_chance(self, load: Running) -> bool:
         """Whether a load is not the one that this waiter has given up on, and can still give it a valid value."""
         if load.entry.owns_lease() and self.awaited in (None, load.lease):
             return False
-        return load.began > self.began or load.lease == self.crowd.seen.lease and now() < self.overdue_at(load)
+        return load.began > self.began or load.lease == self.crowd.seen.lease

@@ -63,25 +63,30 @@ class Load:
         keys: dict[str, Any],
         entries: dict[str, Entry],
         crowds: dict[str, Crowd],
-        has_permit: bool,
     ) -> None:
         self.engine, self.store, self.call, self.keys, self.entries = engine, engine.store, call, keys, entries
         self.outer, self.parts, self.done = outer_loads(), Parts(call.tags), engine.runtime.event()
         self.waited = now() - call.began
-        self.permits, self.has_permit = engine.fallback_loads, has_permit
+        self.permits = engine.fallback_loads
+        self.has_permit = False
         self.slots, self.has_slot = (engine.limited_with or engine).load_slots, False
-        self.shares_error = not call.is_batch and not has_permit
+        self.shares_error = not call.is_batch
         self.is_background = False
         self.cancel_in: Callable[[float], Any] | None = None
         self.cancellation: Any = None
-        self.places = {name: (crowds[name], Running(it, self.cancel_unless_wanted)) for name, it in entries.items()}
+        self.places = {
+            name: (crowds[name], Running(it, self.cancel_unless_wanted, now())) for name, it in entries.items()
+        }
         for crowd, running in self.places.values():
             crowd.loads.append(running)
 
     async def values(self) -> dict[str, Entry]:
         """Returns the loaded entries, or the cached ones if a refresh fails."""
         try:
-            loaded = await self.engine.runtime.within(self.run(), self.call.deadline)
+            is_further = not self.call.is_warming and all(it.state == "busy" for it in self.entries.values())
+            loaded = await self.engine.runtime.within(
+                self.run(), self.call.deadline, self.stored_by_others if is_further else None
+            )
             if loaded is None:
                 raise CacheTimeout(TOO_LATE)
             return loaded
@@ -96,6 +101,15 @@ class Load:
         finally:
             # A load that outlives its caller may fail only because that caller's connections are closed.
             self.shares_error = False
+
+    async def stored_by_others(self) -> dict[str, Entry] | None:
+        """A waiter that has started a load still takes the first value that arrives."""
+        found = {}
+        for name in self.entries:
+            entry = found[name] = await self.store.peek(name)
+            if entry.state != "hit" or not self.call.accepts(entry):
+                return None
+        return found
 
     async def has_cached_values(self) -> bool:
         if any(entry.state != "hit" for entry in self.entries.values()):

@@ -12,8 +12,7 @@ from ._refreshes import Refreshes
 from ._runtime import now
 from ._store import POLL, Entry
 
-SLOW = "A load took longer than 'max_wait' (%g s), so other callers load too. Raise that option if your loads are this slow."
-PERMIT_POLL = 0.1
+SLOW = "A load took longer than 'max_wait' (%g s), so waiting processes load too. Raise that option if your loads are this slow."
 
 
 class Miss:
@@ -25,6 +24,7 @@ class Miss:
         self.unused: list[Orphan] = []
         self.has_waited = self.is_overdue = False
         self.poll_at = -math.inf
+        self.due_at = math.inf
 
     async def values(self, replies: dict[str, Entry]) -> dict[str, Any]:
         values: dict[str, Any] = {}
@@ -33,8 +33,8 @@ class Miss:
             self.join(replies)
             while self.waiters:
                 with self.engine.lock:
-                    decided = now()
-                    found, load = self.collect(replies), await self.choose_load(replies)
+                    found = self.collect(replies)
+                    load = self.choose_load(replies)
                     event = self.enlist() if self.waiters and not load else None
                 replies = {}
                 if load:
@@ -45,7 +45,7 @@ class Miss:
                         for name, entry in (await load.values()).items()
                     }
                 elif event:
-                    replies = await self.wait(event, decided)
+                    replies = await self.wait(event)
                 values |= {
                     name: self.store.decode(self.engine.handed(entry, self.call.tags).data)
                     for name, entry in found.items()
@@ -114,20 +114,14 @@ class Miss:
                 self.leave(name)
         return found
 
-    async def choose_load(self, replies: dict[str, Entry]) -> Load | None:
-        """Never suspends. Loading its own keys before it waits keeps two overlapping batches from waiting for each other."""
+    def choose_load(self, replies: dict[str, Entry]) -> Load | None:
+        """Loading its own keys before it waits keeps two overlapping batches from waiting for each other."""
         entries = {name: entry for name, entry in replies.items() if self.must_load(entry)}
         for name in self.waiters:
             if any(load.engine is self.engine and name in load.entries for load in self.outer):
                 # The outer load holds the lease, and would wait for itself.
                 entries.setdefault(name, Entry("nested"))
-        steps = {waiter.step() for name, waiter in self.waiters.items() if name not in entries}
-        gives_up, has_permit = "load for all" in steps, False
-        if "load alone" in steps and not gives_up:
-            gives_up = bool(entries) or any(load.has_permit for load in self.outer)
-            if not gives_up:
-                gives_up = has_permit = await self.runtime.try_acquire(self.engine.fallback_loads)
-        if gives_up:
+        if any(waiter.is_due() for name, waiter in self.waiters.items() if name not in entries):
             # A batch takes all its keys along, because a load for each in turn would add up.
             entries = {name: entries.get(name, waiter.crowd.seen) for name, waiter in self.waiters.items()}
             self.is_overdue = any(
@@ -135,22 +129,22 @@ class Miss:
             )
         if not entries:
             return None
-        load = Load(
-            self.engine, self.call, self.keys, entries, {name: self.waiters[name].crowd for name in entries}, has_permit
-        )
+        load = Load(self.engine, self.call, self.keys, entries, {name: self.waiters[name].crowd for name in entries})
         for name in entries:
             self.leave(name)
         return load
 
     def enlist(self) -> Any:
         """Returns the event to wait for. A batch polls for itself."""
-        crowd = next(iter(self.waiters.values())).crowd
+        waiter = next(iter(self.waiters.values()))
+        crowd = waiter.crowd
+        self.due_at = waiter.loads_at() if waiter.is_informed() else math.inf
         if not self.call.is_batch:
             crowd.poller = crowd.poller or self
         crowd.event = crowd.event or self.runtime.event()
         return crowd.event
 
-    async def wait(self, event: Any, decided: float) -> dict[str, Entry]:
+    async def wait(self, event: Any) -> dict[str, Entry]:
         """Returns when the decision may have changed, with the server's replies if it was asked."""
         call, waiter = self.call, next(iter(self.waiters.values()))
         if not self.has_waited:
@@ -158,7 +152,7 @@ class Miss:
             self.store.count("waits")
         if now() >= call.deadline:
             raise CacheTimeout(TOO_LATE)
-        until = min(call.deadline, waiter.next_change(decided))
+        until = min(call.deadline, self.due_at)
         if call.is_batch or waiter.crowd.poller is self and waiter.crowd.seen.state != "down":
             if now() >= self.poll_at or waiter.crowd.changed_at > self.poll_at - POLL:
                 entries = await self.store.read(
@@ -171,7 +165,5 @@ class Miss:
             until = min(until, self.poll_at)
         elif not waiter.is_informed():
             until = min(until, now() + POLL)
-        elif now() >= waiter.alone_at():
-            until = min(until, now() + PERMIT_POLL)
         await self.runtime.wait(event, until)
         return {}

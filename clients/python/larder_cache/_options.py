@@ -106,6 +106,11 @@ class Settings:
         if self.compress_above is not None and not find_spec("lz4"):
             raise ImportError("compress_above needs the package lz4, which the extra larder-cache[lz4] installs")
 
+    def pause_after(self, further: int) -> float:
+        """The time until the next load of a key while this many further ones are running. Its bound leaves each caller the time for a load."""
+        first = min(self.max_wait, self.timeout)
+        return min(first * (1 << min(further, 32)), max(first, self.timeout / 2))
+
     @property
     def deletion_timeout(self) -> float:
         """A read has the loader to turn to, whereas a deletion should outlast a failover."""
@@ -115,7 +120,7 @@ class Settings:
 def settings_for(**options: Any) -> Settings:
     options |= {name: seconds(options[name], name) for name in TIMES if name in options}
     if "timeout" in options:
-        # The deadline must leave time for both waits and a load.
+        # The deadline must leave time for two waits and a load.
         options.setdefault("max_wait", min(MAX_WAIT, options["timeout"] / 3))
     elif "max_wait" in options:
         options["timeout"] = max(30, min(3 * options["max_wait"], 86_400))

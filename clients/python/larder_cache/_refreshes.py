@@ -39,7 +39,7 @@ class Refreshes:
         with engine.lock:
             if len(self.running) >= self.settings.max_refreshes or engine.is_closed:
                 return False
-            load = context.run(Load, engine, call, keys, entries, {name: engine.crowd(name) for name in entries}, False)
+            load = context.run(Load, engine, call, keys, entries, {name: engine.crowd(name) for name in entries})
             load.is_background, load.shares_error = True, False
             self.running.add(load)
         engine.runtime.spawn(self.run(load), context)

@@ -12,7 +12,9 @@ from typing import Any
 
 from ._engine import Engine
 from ._lifetime import Times
+from ._loading import TOO_LATE
 from ._miss import SLOW
+from ._options import CacheTimeout
 from ._parts import Parts
 from ._runtime import now
 from ._store import POLL, Entry, millis
@@ -26,7 +28,8 @@ class Renders:
     def __init__(self, engine: Engine) -> None:
         self.engine, self.store = engine, engine.store
         self.max_wait = engine.settings.max_wait
-        self.claims: dict[tuple[str, bytes | None], float] = {}
+        # For each lease: when this process may start its next render beside it, and how many it has started.
+        self.claims: dict[tuple[str, bytes | None], tuple[float, int]] = {}
 
     async def read(self, name: str, has_tags: bool, began: float) -> Entry:
         """Returns an entry with a value and no token if the caller need not render."""
@@ -38,8 +41,11 @@ class Renders:
             if now() >= share_at:
                 self.store.warn_once(SLOW, self.max_wait)
             gives_up = len(leases) > 1 or now() >= share_at
-            if len(leases) > 2 or now() >= share_at + self.max_wait or gives_up and self.claim(name, entry):
+            # Pages reach other requests only through the server, so waiting is in vain while each render is invalidated.
+            if len(leases) > 2 or gives_up and self.claim(name, entry):
                 break
+            if now() >= began + self.engine.settings.timeout:
+                raise CacheTimeout(TOO_LATE)
             if not has_waited:
                 has_waited = True
                 self.store.count("waits")
@@ -67,13 +73,14 @@ class Renders:
         )
 
     def claim(self, name: str, entry: Entry) -> bool:
-        """Lets one caller of this process per `max_wait` render beside the holder of a lease."""
+        """Lets one caller of this process render beside the holder of a lease, and the next one after twice the pause."""
         with self.engine.lock:
-            if now() < self.claims.get((name, entry.lease), -math.inf):
+            next_at, started = self.claims.get((name, entry.lease), (-math.inf, 0))
+            if now() < next_at:
                 return False
             if len(self.claims) >= CLAIMS_MAX:
                 self.claims.clear()
-            self.claims[name, entry.lease] = now() + self.max_wait
+            self.claims[name, entry.lease] = now() + self.engine.settings.pause_after(started + 1), started + 1
             return True
 
     async def write(self, name: str, entry: Entry, value: Any, ttl: float, stale: float, parts: Parts) -> None:

@@ -23,6 +23,8 @@ from ._options import Settings
 
 T = TypeVar("T")
 Work = Coroutine[Any, Any, T]
+Alternative = Callable[[], Work[T | None]]
+ALTERNATIVE_POLL = 0.1
 Command = tuple[str | bytes | int, ...]
 # Deadlines and the order of events need a clock that runs, also in a test that has frozen those of `time`.
 now = (
@@ -111,7 +113,7 @@ class Threads:
             target=lambda: context.run(finish, work) if context else finish(work), name="larder-cache", daemon=True
         ).start()
 
-    async def within(self, work: Work[T], deadline: float) -> T | None:
+    async def within(self, work: Work[T], deadline: float, alternative: Alternative[T] | None) -> T | None:
         """Runs to the end on this thread, because a loader may use the thread's database connection."""
         return await work
 
@@ -200,13 +202,19 @@ class Tasks:
         task.add_done_callback(self.tasks.discard)
         return task
 
-    async def within(self, work: Work[T], deadline: float) -> T | None:
-        """Returns None at the deadline. The work outlives that and a cancellation, because others may wait for it."""
+    async def within(self, work: Work[T], deadline: float, alternative: Alternative[T] | None) -> T | None:
+        """Returns None at the deadline, or an earlier result of the alternative. The work outlives that and a cancellation, because others may wait for it."""
         task = self.spawn(work)
         # The error of an abandoned load is counted, and asyncio need not log it as lost.
         task.add_done_callback(lambda _: task.cancelled() or task.exception())
-        await asyncio.wait([task], timeout=max(0, deadline - now()))
-        return task.result() if task.done() else None
+        while True:
+            left = max(0, deadline - now())
+            await asyncio.wait([task], timeout=min(left, ALTERNATIVE_POLL) if alternative else left)
+            found = await alternative() if alternative and not task.done() else None
+            if task.done():
+                return task.result()
+            if found or now() >= deadline:
+                return found
 
     def canceller(self) -> Callable[[float], asyncio.TimerHandle]:
         """Returns a function that cancels the current task after some seconds."""
