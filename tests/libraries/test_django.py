@@ -35,7 +35,7 @@ from django.views.decorators.cache import cache_page as plain_cache_page
 from django_redis import get_redis_connection
 from django_redis.cache import RedisCache as DjangoRedis
 from larder_cache import AsyncCache, Cache, CacheError, WriteBehind, add_tags
-from larder_cache._django_sessions import SessionReads
+from larder_cache._django_reads import Reads
 from larder_cache.django import LarderCache, cache_page
 from larder_cache.testing import AsyncMemoryClient, MemoryClient
 from stage import (
@@ -475,8 +475,9 @@ class Sessions(unittest.TestCase):
     def test_a_session_outlasts_a_short_outage_and_a_long_one_holds_only_the_first_read(self) -> None:
         own = Server("--appendonly", "yes", "--appendfsync", "always")
         # A busy machine may take longer to start a server than a failover takes.
-        self.enterContext(mock.patch("larder_cache._django_sessions.WAIT", 600))
-        for options in [{}, {"SOCKET_TIMEOUT": 5}]:
+        self.enterContext(mock.patch("larder_cache._django_reads.WAIT", 600))
+        self.enterContext(mock.patch("larder_cache._store.log"))
+        for options in [{}, {"SOCKET_TIMEOUT": 5}, {"IGNORE_EXCEPTIONS": True}, {"IGNORE_EXCEPTIONS": True, "parser_class": "redis.connection.DefaultParser"}]:
             backend = LarderCache(url(own.port), {"OPTIONS": options})
 
             def session(key: str | None = None, backend: Any = backend) -> StoredSession:
@@ -495,7 +496,7 @@ class Sessions(unittest.TestCase):
                 assert user.result() == 7
 
             own.kill()
-            with mock.patch("larder_cache._django_sessions.WAIT", 0):
+            with mock.patch("larder_cache._django_reads.WAIT", 0):
                 assert session(first.session_key).get("user") is None
             assert session(first.session_key).get("user") is None
             own.start()
@@ -508,10 +509,8 @@ class Sessions(unittest.TestCase):
             clock.return_value += 10
             return mock.Mock(side_effect=[outcomes.pop(0)])()
 
-        with mock.patch("larder_cache._django_sessions.time") as fake:
-            clock = fake.monotonic
-            clock.return_value = 0
-            assert SessionReads((TimeoutError,)).repeat(read) == "session"
+        with mock.patch("larder_cache._django_reads.now", return_value=0) as clock:
+            assert Reads(mock.Mock(errors=(TimeoutError,)), "").of_session(read) == "session"
 
 
 def backends() -> list[tuple[Any, User]]:

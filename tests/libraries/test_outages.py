@@ -11,6 +11,7 @@ import threading
 import time
 import unittest
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 from unittest import mock
 
@@ -264,9 +265,11 @@ class Python(unittest.TestCase):
 
     def test_warming_does_not_wait_for_the_pause_after_an_outage(self) -> None:
         cache = Cache(self.client, self.name)
-        with mock.patch("larder_cache._store.PAUSE", 600), mock.patch.object(cache._engine.runtime, "send", side_effect=redis.ConnectionError):
+        cache._engine.store.settings = replace(cache._engine.settings, timeout=0.01)
+        with mock.patch("larder_cache._breaker.PAUSE", 600), mock.patch.object(cache._engine.runtime, "send", side_effect=redis.ConnectionError):
             for _ in range(3):
                 cache.get("k")
             self.assertRaises(CacheError, cache.invalidate, "k")
+        cache._engine.store.settings = cache._engine.settings
         assert cache.warm(["k"], lambda _: {"k": 1}, ttl=600) == cache.get("k") == 1
         self.assertRaisesRegex(TypeError, "must return a dict", cache.warm, ["other"], list, ttl=600)

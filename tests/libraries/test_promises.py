@@ -319,7 +319,7 @@ class Outages(unittest.TestCase):
 
     def test_close_waits_for_a_server_that_comes_back(self):
         own = Server()
-        cache = Cache(redis.Redis(port=own.port, retry=None), "c")
+        cache = Cache(redis.Redis(port=own.port, retry=None), "c", request_timeout=0.1)
         own.kill()
         self.assertRaises(CacheError, cache.invalidate, "k")
         threading.Timer(0.3, own.start).start()

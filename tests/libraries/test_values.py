@@ -112,8 +112,21 @@ class Values(unittest.TestCase):
             await asyncio.to_thread(until, lambda: not errors and not server().client.exists(f"{name}:0"))
 
         with self.assertLogs("larder_cache"):
-            for errors in [{"CACHE.GET": OSError}, {"CACHE.GET": asyncio.CancelledError}, {"CACHE.SET": OSError, "CACHE.RELEASE": OSError}]:
+            for errors in [{"CACHE.GET": asyncio.CancelledError}, {"CACHE.SET": OSError, "CACHE.RELEASE": OSError}]:
                 asyncio.run(scene(errors))
+
+    def test_a_repeated_read_does_not_wait_for_the_lease_of_its_first_try(self) -> None:
+        losses = [OSError()]
+
+        class Lossy:
+            def execute_command(self, *words: Any, **options: Any) -> Any:
+                reply = server().ask(*words, **options)
+                if losses:
+                    raise losses.pop()
+                return reply
+
+        cache = Cache(Lossy(), next(names), lease=600, max_wait=600)
+        assert cache.get_or_load("k", str, ttl=600) == cache.get("k") == "k"
 
     def test_node(self) -> None:
         env = {**os.environ, "PORT": str(server().port), "OWN_PORT": str(Server().port)}

@@ -3,6 +3,7 @@
 // All caches of a client share one backlog, because they can share keys and tags.
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
+const { Breaker } = require("./breaker.js");
 const { CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { atExit, cancelAtExit } = require("./exit.js");
 const { now, within } = require("./waiting.js");
@@ -41,6 +42,9 @@ class Backlog {
   #isRefused = false;
   /** Is set once a pattern has outlasted the client's own timeout. */
   #sweepTimeout = 0;
+  /** The scopes of which some tags have found no room. @type {Set<string>} */
+  #overflowed = new Set();
+  breaker = new Breaker();
   isStopped = false;
   /** The client's last request has got no answer. */
   isCutOff = false;
@@ -98,15 +102,20 @@ class Backlog {
     }
   }
 
-  /** Only the server knows the tags of an entry, so a tag covers its whole scope, and a pattern its whole cache. @param {string} name @param {string} scope */
-  covers(name, scope) {
-    const { keys, tags, patterns } = this.#groups;
-    return Boolean(keys.get("")?.has(name)) || tags.has(scope) || [...patterns.keys()].some((prefix) => name.startsWith(prefix));
+  /** A pattern covers its whole cache. Only the server knows the tags of an entry, so its reply is checked for those. @param {string} name */
+  covers(name) {
+    const { keys, patterns } = this.#groups;
+    return Boolean(keys.get("")?.has(name)) || [...patterns.keys()].some((prefix) => name.startsWith(prefix));
   }
 
   /** An entry may have inherited tags of any scope. @param {string[]} tags */
   hasAnyTag(tags) {
-    return [...this.#groups.tags.keys()].some((scope) => tags.some((tag) => tag.startsWith(`${scope}:`)));
+    if (this.isEmpty) return false;
+    for (const [scope, items] of this.#groups.tags) {
+      const names = tags.filter((tag) => tag.startsWith(`${scope}:`)).map((tag) => tag.slice(scope.length + 1));
+      if (names.some((name) => items.has(name) || this.#overflowed.has(scope))) return true;
+    }
+    return false;
   }
 
   /** Returns a function for a write that begins now to call after its success. It withdraws the earlier deletions of the key. @param {string} name */
@@ -126,6 +135,7 @@ class Backlog {
     const owner = { keys: "", tags: member.scope, patterns: member.prefix }[kind];
     const fits = items.every((item) => this.#insert(member.author, kind, owner, item));
     if (!fits) {
+      this.#overflowed.add(owner);
       const concerned = kind === "tags" ? [...this.#members].map((it) => it.deref() ?? member).filter((it) => it.scope === owner) : [member];
       for (const { prefix, everything } of concerned) this.#insert(member.author, "patterns", prefix, everything, true);
       member.store.warnOnce("overflow", "Too many invalidations have failed to remember each. The caches of this process that they concern will be emptied instead.");
@@ -157,7 +167,9 @@ class Backlog {
       if (!this.isStopped) await this.repeat(member);
     }
     this.#isAttended = false;
-    if (this.isEmpty) cancelAtExit(this);
+    if (!this.isEmpty) return;
+    this.#overflowed.clear();
+    cancelAtExit(this);
   }
 
   /** Sends each group until one of its pages fails altogether. @param {Member} member */

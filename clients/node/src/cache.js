@@ -294,7 +294,7 @@ class Cache {
   /** @param {any} key @param {(key: any) => any} write @param {Omit<Policy, "signal"> & {version?: (value: any) => number | bigint}} options */
   async #writeThrough(key, write, { version, ...rest }) {
     const [name, policy, store] = [this.#name(key), this.#writePolicy(rest), this.#store];
-    const token = store.isKnownDown() ? undefined : await store.reserve(name);
+    const token = store.isFailing(name) ? undefined : await store.reserve(name);
     this.#forget("keys", [name]);
     const invalidate = () => this.#invalidating(() => store.delete([name]), "keys", [name]);
     let value, condition;
@@ -411,7 +411,7 @@ class Cache {
   /** @param {() => Promise<unknown>} work @param {import("./backlog.js").Kind} kind @param {string[]} items */
   async #invalidating(work, kind, items) {
     if (!items.length) return;
-    const attempt = this.#store.isKnownDown() ? Promise.reject(new CacheTimeout("the server has not answered the last requests")) : this.#whileConnected(work());
+    const attempt = this.#store.isKnownDown(kind === "keys" ? items : undefined) ? Promise.reject(new CacheTimeout("the server has not answered the last requests")) : this.#whileConnected(work());
     this.#invalidations.add(attempt);
     try {
       await attempt;
@@ -446,7 +446,7 @@ class Cache {
   async #whileConnected(work) {
     const deadline = now() + this.#timeout;
     const ended = work.then(() => true, () => true);
-    while (!(await within(ended, Math.min(this.#parts.settings.requestTimeout, deadline - now())).catch(() => false))) {
+    while (!(await within(ended, Math.min(this.#store.deletionTimeout, deadline - now())).catch(() => false))) {
       if (this.#store.isOffline()) throw new CacheTimeout("the client has no connection to the server");
       if (now() >= deadline) throw new CacheTimeout("the server has not answered within 'timeout'");
     }

@@ -1,5 +1,6 @@
 // One interface to ioredis and node-redis. Commands carry whole keys, and strings in replies are Buffers.
 "use strict";
+const { ONLY_SHARD } = require("./breaker.js");
 const { ioredisLines, nodeRedisLines } = require("./lines.js");
 
 /**
@@ -9,6 +10,7 @@ const { ioredisLines, nodeRedisLines } = require("./lines.js");
  * @property {(words: Word[], key?: Word) => Promise<any>} send
  * @property {() => Promise<Driver[]>} primaries
  * @property {boolean} isCluster
+ * @property {(key: Word) => string} shardOf The address of the key's primary, if the client knows it.
  * @property {boolean} [isInMemory] It is the client of testing.js.
  * @property {import("./lines.js").NewLine} newLine
  * @property {() => boolean} isReconnecting Whether a command would only wait in the client's queue.
@@ -36,6 +38,7 @@ function ioredis(client) {
   return {
     prefix: text(client.options.keyPrefix),
     isCluster: Boolean(client.isCluster),
+    shardOf: (key) => (client.isCluster && client.slots[slotOf(key)]?.[0]) || ONLY_SHARD,
     newLine: ioredisLines(client),
     isReconnecting: () => client.status === "reconnecting",
     isOffline: () => client.status !== "ready",
@@ -58,6 +61,7 @@ function nodeRedis(client) {
   return {
     prefix: text(client._self?._keyPrefix),
     isCluster,
+    shardOf: (key) => (isCluster && client.slots[slotOf(key)]?.master.address) || ONLY_SHARD,
     newLine: nodeRedisLines(client),
     isReconnecting: isOffline,
     isOffline,
@@ -71,6 +75,19 @@ function nodeRedis(client) {
       return (await Promise.all(clients)).map(nodeRedis);
     },
   };
+}
+
+/** The CRC-16 (XMODEM) of the key or of its hash tag, modulo the number of slots. @param {Word} key */
+function slotOf(key) {
+  const bytes = Buffer.from(key);
+  const open = bytes.indexOf("{");
+  const close = open < 0 ? -1 : bytes.indexOf("}", open);
+  let crc = 0;
+  for (const byte of close > open + 1 ? bytes.subarray(open + 1, close) : bytes) {
+    crc ^= byte << 8;
+    for (let bit = 0; bit < 8; bit++) crc = (crc & 0x8000 ? (crc << 1) ^ 0x1021 : crc << 1) & 0xffff;
+  }
+  return crc % 16_384;
 }
 
 /** @param {Word | undefined} prefix */

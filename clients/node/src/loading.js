@@ -240,7 +240,7 @@ class Load {
     const validAt = now();
     for (const item of items) item.began = validAt;
     const tags = this.#tags;
-    const isCutOff = this.#isDown() && (store.isOut || store.backlog.isCutOff || store.isKnownDown());
+    const isCutOff = this.#isDown() && (store.backlog.isCutOff || items.some(({ name }) => store.isFailing(name)));
     // The writes that wait in a write-behind queue are newer than the source. They are unknown if that cannot be read.
     const pending = !parts.pending ? new Map() : isCutOff ? undefined : await parts.pending(items.map(({ name }) => name));
     const keys = items.filter(({ name }) => !pending?.has(name)).map(({ key }) => key);
@@ -268,7 +268,8 @@ class Load {
       const [data, times] = [store.encode(value), timesOf(call, value)];
       /** @type {Item["entry"]} */
       const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data), tags: allTags, freshUntil: times ? now() + times.ttl : -Infinity };
-      if (!pending) {
+      // A load from before a failed invalidation still has its lease.
+      if (!pending || store.backlog.hasAnyTag(allTags)) {
         call.outcomes?.set(name, "failed");
         await store.release(name, old);
       } else if (isCacheable && times) {

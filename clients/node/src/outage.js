@@ -65,11 +65,11 @@ class Outage {
   }
 
   /** Takes a reply that has no value to serve, and returns the copy if that is due to an outage. @param {string} name @param {Entry} entry */
-  insteadOf(name, { state, isFull }, stale = 0) {
+  insteadOf(name, { state, isFull, tags }, stale = 0) {
     const { store } = this;
     if (state === "miss" || state === "busy") this.#copies.delete(name);
     // The backlog also bypasses the entries of a server that answers, but refuses to delete them.
-    if (state !== "down" || isFull || !(store.isOut || store.backlog.isCutOff || !store.bypasses(name))) return undefined;
+    if (state !== "down" || isFull || !(store.isOut || store.backlog.isCutOff || !(tags || store.bypasses(name)))) return undefined;
     this.begin(name);
     return this.get(name, stale);
   }

@@ -5,6 +5,7 @@ const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { outerLoads } = require("./loading.js");
 const { compress, decompress } = require("./lz4.js");
 const { Orphans, isRefusal } = require("./orphans.js");
+const { Requests } = require("./requests.js");
 const { millis, now, within } = require("./waiting.js");
 
 /**
@@ -27,8 +28,6 @@ const { millis, now, within } = require("./waiting.js");
 const TAGS_MAX = 1024;
 const ENTRY_MAGIC = "L\x01";
 const PLAIN_ABSENT = Buffer.from("\0absent");
-const FAILURES_BEFORE_PAUSE = 3;
-const PAUSE = 1;
 const PROBE_INTERVAL = 5;
 const WARNING_INTERVAL = 10;
 const SERVER_LEASE = 10;
@@ -80,12 +79,10 @@ function scopedTags(scope, tags) {
 /** A mistake in the configuration, which repeating cannot fix. */
 class SharedKey extends CacheError {}
 
-class Store {
+class Store extends Requests {
   #driver;
   #settings;
   #lease;
-  #failures = 0;
-  #pausedUntil = 0;
   #plainUntil = 0;
   #quietUntil = 0;
   /** The details cost a hit a tenth more, so a cache asks for them only once it has a use for them. */
@@ -94,13 +91,11 @@ class Store {
   #rests = new Map();
   #warned = new Set();
   #orphans;
-  /** The cache rides out an outage, and no read asks the server. */
-  isOut = false;
   counts = { hits: 0, staleHits: 0, outageHits: 0, misses: 0, loads: 0, loadErrors: 0, loadSeconds: 0, waits: 0, fallbacks: 0, refusedStores: 0, failedInvalidations: 0 };
 
   /** @param {import("./driver.js").Driver} driver @param {import("./settings.js").Settings} settings */
   constructor(driver, settings, backlog = new Backlog()) {
-    this.backlog = backlog;
+    super(driver, settings, backlog);
     this.#wantsDetails = settings.compressAbove < Infinity || settings.localTtl > 0 || settings.outageTtl > 0;
     this.#driver = driver;
     this.#settings = settings;
@@ -109,50 +104,13 @@ class Store {
   }
 
   /** @param {Word[]} words A command whose first argument is its key. */
-  async #send(...words) {
+  #send(...words) {
     return this.request(words, words[1]);
-  }
-
-  /** @param {Word[]} words @param {Word} key */
-  async request(words, key) {
-    return this.#noted(within(this.#driver.send(words, key), this.#settings.requestTimeout));
-  }
-
-  /** Like `request`, but it outlasts a failover. @param {Word[]} words @param {Word} key */
-  async requestPatiently(words, key) {
-    return this.#soon(this.#driver.send(words, key));
-  }
-
-  /** Records whether the server has answered. @param {Promise<any>} request */
-  async #noted(request) {
-    try {
-      const reply = await request;
-      this.backlog.isCutOff = false;
-      return reply;
-    } catch (error) {
-      this.backlog.isCutOff = !isRefusal(error);
-      throw error;
-    }
-  }
-
-  /** Whether a request would only wait for its timeout. A repetition or a probe will find out when that changes. */
-  isKnownDown() {
-    if (this.isOut || (this.backlog.isCutOff && !this.backlog.isEmpty)) return true;
-    return this.#failures >= FAILURES_BEFORE_PAUSE && (now() < this.#pausedUntil || this.#driver.isReconnecting());
   }
 
   /** Whether the server has only GET and SET. */
   isPlain() {
     return now() < this.#plainUntil;
-  }
-
-  /** After several timeouts in a row, only one read per pause tries the server. */
-  #isPaused() {
-    if (this.isOut) return true;
-    if (this.#failures < FAILURES_BEFORE_PAUSE) return false;
-    if (now() < this.#pausedUntil || this.#driver.isReconnecting()) return true;
-    this.#pausedUntil = now() + PAUSE;
-    return false;
   }
 
   isReconnecting() {
@@ -178,7 +136,7 @@ class Store {
 
   /** Lets the next read ask the server, and refresh these keys, whatever has failed before. @param {string[]} names */
   endPauses(names) {
-    this.#failures = 0;
+    this.backlog.breaker.streaks.clear();
     for (const name of names) this.#rests.delete(name);
   }
 
@@ -199,7 +157,10 @@ class Store {
 
   /** Whether the entry may be one whose invalidation has failed. @param {string} name */
   bypasses(name) {
-    if (this.backlog.isEmpty || !this.backlog.covers(name, this.#driver.prefix + this.#settings.tagScope)) return false;
+    return !this.backlog.isEmpty && this.backlog.covers(name) && this.#warnOfBypass();
+  }
+
+  #warnOfBypass() {
     this.warn("Reads go to the loader", "an invalidation has failed, and is being repeated");
     return true;
   }
@@ -213,7 +174,7 @@ class Store {
     const words = ["CACHE.GET", name, ...options];
     if (wantsTags || this.#wantsDetails) words.push("DETAILS", "LZ4");
     if (wantsTags) words.push("WITHTAGS");
-    return this.#driver.send(words, name);
+    return this.sendRead(words, name);
   }
 
   /** Only the details tell whether the record of an absent value is stale. With a token, it counts as stale. @param {any[]} reply */
@@ -285,7 +246,7 @@ class Store {
   async read(name, reader, shares = false) {
     const hasTags = reader.tags.length > 0;
     const sent = now();
-    if (this.bypasses(name) || this.#isPaused()) return empty("down");
+    if (this.bypasses(name) || this.isPaused(name)) return empty("down");
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
     let request;
     try {
@@ -293,15 +254,14 @@ class Store {
       const options = !shares && this.isResting(name) ? ["LEASE", "0"] : [...this.#lease];
       if (shares) options.push("SHARE", "0");
       request = this.#askEntry(name, options, shares);
-      const reply = await within(request, this.#settings.requestTimeout);
+      const reply = await this.noted(request, name, this.#settings.requestTimeout);
       if (this.#lacksDetails(reply)) return this.read(name, reader, shares);
       const [state, data, token, ageMs, id] = reply;
-      this.#failures = 0;
-      this.backlog.isCutOff = false;
       const entry = !data && `${state}` !== "absent" ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token, state);
       if (!entry) return this.#discard(name);
       if (id) entry.lease = { id: `${id}`, began: now() - ageMs / 1000 };
-      if (this.#isOutdated(entry)) return this.release(name, entry).then(() => empty("down"));
+      if (entry.state === "busy" && this.repeatedAt > sent) this.#orphans.add(name, null, sent);
+      if (this.#isOutdated(entry)) return this.release(name, entry).then(() => ({ ...empty("down"), tags: entry.tags }));
       return entry.isStale && !reader.stale ? withoutValue(entry, shares) : entry;
     } catch (error) {
       // A late or lost reply may have a lease that nobody will use.
@@ -318,15 +278,14 @@ class Store {
   /** Reads without taking a lease. @param {string} name @param {boolean} hasTags @returns {Promise<Entry>} */
   async peek(name, hasTags) {
     const sent = now();
-    if (this.bypasses(name) || this.#isPaused()) return empty("down");
+    if (this.bypasses(name) || this.isPaused(name)) return empty("down");
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
     try {
-      const reply = await within(this.#askEntry(name, ["LEASE", "0"]), this.#settings.requestTimeout);
+      const reply = await this.noted(this.#askEntry(name, ["LEASE", "0"]), name, this.#settings.requestTimeout);
       if (this.#lacksDetails(reply)) return this.peek(name, hasTags);
       const [state, data] = reply;
-      this.#failures = 0;
       const entry = `${state}` === "miss" ? undefined : this.#hit(sent, data, null, state);
-      return entry && this.#isOutdated(entry) ? empty("down") : (entry ?? empty("miss", sent));
+      return entry && this.#isOutdated(entry) ? { ...empty("down"), tags: entry.tags } : (entry ?? empty("miss", sent));
     } catch (error) {
       if (!UNKNOWN.test(`${error}`)) return OTHER_FORMAT.test(`${error}`) ? empty("miss", sent) : this.#failed(error);
     }
@@ -336,7 +295,7 @@ class Store {
 
   /** Whether the invalidation of one of its tags has failed. @param {Entry} entry */
   #isOutdated({ tags }) {
-    return tags && !this.backlog.isEmpty && this.backlog.hasAnyTag(tags);
+    return tags && this.backlog.hasAnyTag(tags) && this.#warnOfBypass();
   }
 
   /** @param {boolean} hasTags */
@@ -360,8 +319,7 @@ class Store {
   async #readPlain(name) {
     const sent = now();
     try {
-      const data = await this.#send("GET", name);
-      this.#failures = 0;
+      const data = await this.noted(this.sendRead(["GET", name], name), name, this.#settings.requestTimeout);
       return this.#plainEntry(sent, data);
     } catch (error) {
       return this.#failed(error);
@@ -445,8 +403,6 @@ class Store {
       return { ...empty("down"), isFull: true };
     }
     if (cause instanceof CacheTimeout) {
-      this.#failures++;
-      this.#pausedUntil = now() + PAUSE;
       if (!this.isOffline() && this.#driver.needsAdvice()) this.#settings.onWarning("The client has no 'socketTimeout', so it stays with a frozen primary after a failover. Set that option.");
     }
     this.warn("The cache is unavailable, so reads go to the loader", cause);
@@ -540,12 +496,7 @@ class Store {
 
   /** @param {Word[]} names */
   async delete(names) {
-    await this.#soon(Promise.all(names.map((name) => this.#driver.send(["DEL", name], name))));
-  }
-
-  /** A read has the loader to turn to, whereas a deletion should outlast a failover. @param {Promise<unknown>} request */
-  #soon(request) {
-    return this.#noted(within(request, Math.min(2.5 * this.#settings.requestTimeout, this.#settings.timeout)));
+    await Promise.all(names.map((name) => this.insist(() => this.requestPatiently(["DEL", name], name))));
   }
 
   /** @param {string} scope @param {string[]} names */
@@ -568,7 +519,7 @@ class Store {
   /** @param {string} pattern @param {number} patience If it is not 0, it replaces the client's own timeout. */
   async deleteMatching(pattern, patience = 0) {
     // A pass over all keys may take the whole `timeout`, which only a server that answers is given. A refusal is an answer.
-    await this.#soon(this.#driver.send(["EXISTS", pattern], pattern).catch(() => {}));
+    await this.noted(this.#driver.send(["EXISTS", pattern], pattern).catch(() => {}), pattern, this.deletionTimeout);
     if (await this.#invalidate(["MATCH", pattern], patience)) return;
     for (const primary of await this.#driver.primaries()) {
       let cursor = "0";
@@ -590,7 +541,7 @@ class Store {
   async #invalidate(selection, patience = 0) {
     const words = ["CACHE.INVALIDATE", ...selection];
     try {
-      await (patience ? this.#askPatiently(words, patience) : this.#driver.send(words));
+      await this.insist(() => (patience ? this.#askPatiently(words, patience) : this.#driver.send(words)));
       return true;
     } catch (error) {
       if (UNKNOWN.test(`${error}`)) return false;

@@ -17,6 +17,7 @@ from functools import partial
 from typing import Any, Literal, NamedTuple, Protocol
 from weakref import WeakKeyDictionary, WeakSet
 
+from ._breaker import Breaker
 from ._frameworks import after_uvicorn, before_child_exit
 from ._globs import matching
 from ._options import TagsUnsupported
@@ -116,6 +117,9 @@ class Backlog:
         self.is_refused = False
         # The client's last request has got no answer.
         self.is_cut_off = False
+        self.breaker = Breaker()
+        # The scopes of which some tags have found no room.
+        self.overflowed: set[str] = set()
         self.writes = Writes()
         self.reset()
 
@@ -194,13 +198,16 @@ class Backlog:
 
     def has_any_tag(self, tags: Sequence[str]) -> bool:
         """An entry may have inherited tags of any scope."""
-        return any(tag.startswith(owner + ":") for kind, owner in list(self.groups) if kind == "tags" for tag in tags)
+        for (kind, scope), items in self.groups.copy().items():
+            names = [tag[len(scope) + 1 :] for tag in tags if kind == "tags" and tag.startswith(scope + ":")]
+            if any(name in items or scope in self.overflowed for name in names):
+                return True
+        return False
 
-    def covers(self, name: str, scope: str | None) -> bool:
-        """Only the server knows the tags of an entry, so a tag covers its whole scope, and a pattern its whole cache."""
+    def covers(self, name: str) -> bool:
+        """A pattern covers its whole cache. Only the server knows the tags of an entry, so its reply is checked for those."""
         return self.has_key(name) or any(
-            owner == scope if kind == "tags" else kind == "patterns" and name.startswith(owner)
-            for kind, owner in list(self.groups)
+            kind == "patterns" and name.startswith(owner) for kind, owner in list(self.groups)
         )
 
     def add(self, engine: Member, group: Group, items: Iterable[str], since: Since) -> bool:
@@ -212,6 +219,7 @@ class Backlog:
             self.grown_at = now()
             fits = all(self.insert(engine.author, group, item, since) for item in items)
             if not fits:
+                self.overflowed.add(group.owner)
                 for other in (
                     [it for it in self.engines if it.scope == group.owner] if group.kind == "tags" else [engine]
                 ):
@@ -302,6 +310,8 @@ class Backlog:
                     items.move_to_end(item)
             if not items:
                 self.groups.pop(group, None)
+            if not self.groups:
+                self.overflowed.clear()
 
     async def send(self, store: Sender, group: Group, items: dict[str, Since]) -> list[str]:
         """Repeats invalidations, and returns those that need no further repetition."""

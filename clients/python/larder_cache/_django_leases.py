@@ -1,6 +1,7 @@
 """What Larder adds to a back end of Django: `get_or_set` with a lease, deletions that last, and the store for pages and fragments."""
 
 import math
+import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
@@ -11,16 +12,18 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
 from ._backlog import CLEARS, KEYS, MATCHES, Group
+from ._breaker import ONLY_SHARD
 from ._codecs import Codec
 from ._commits import on_commit
-from ._django_sessions import SessionReads, is_session
+from ._django_reads import Reads, is_session
 from ._django_values import PlainValues, Rendered, is_value, own_patterns
-from ._engine import KNOWN_OUTAGE, Engine
+from ._engine import Engine
 from ._globs import escaped
 from ._loading import Call
 from ._options import CacheError, TagsUnsupported, settings_for
 from ._renders import Renders
-from ._runtime import Threads, finish, log
+from ._requests import KNOWN_OUTAGE
+from ._runtime import Threads, finish, log, now
 from ._store import Store
 
 OPTIONS = {
@@ -46,7 +49,7 @@ DEFERRED = "A deletion after a commit failed, and is repeated in the background:
 class Engines:
     values: Engine
     renders: Renders
-    sessions: SessionReads
+    reads: Reads
 
 
 # Django creates a back end for each thread or task, but all of them must share their requests.
@@ -54,11 +57,14 @@ shared: dict[str, Engines] = {}
 
 
 class Leases(BaseCache):
-    def _configure(self, server: object, params: dict[str, Any]) -> None:
+    def _configure(self, server: str | list[str] | None, params: dict[str, Any]) -> None:
         self._larder = dict(params.get("LARDER", {}))
         if unknown := self._larder.keys() - OPTIONS:
             raise ImproperlyConfigured(f"LARDER takes {sorted(OPTIONS)}, not {sorted(unknown)}")
         self._identity = repr((type(self), server, params.get("OPTIONS"), self._larder, self.key_prefix))
+        # Plain reads go to the further servers, whose failures say nothing about the primary.
+        has_replicas = len(re.split("[;,]", server) if isinstance(server, str) else server or ()) > 1
+        self._read_shard = "replicas" if has_replicas else ONLY_SHARD
         self.takes_leases = self._larder.pop("take_leases", True)
 
     if TYPE_CHECKING:
@@ -67,7 +73,10 @@ class Leases(BaseCache):
             """Returns a client of the primary, the codec of values, and the compressor if there is one."""
 
         def _ignores_errors(self) -> bool:
-            """Whether IGNORE_EXCEPTIONS is set."""
+            """Whether IGNORE_EXCEPTIONS is set. The reads of that back end must raise their errors anyway."""
+
+        def _log_ignored(self, error: Exception) -> None:
+            """Reports the error of a read."""
 
     def _name(self, key: Any, version: int | None) -> str:
         return str(self.make_and_validate_key(key, version=version))
@@ -98,7 +107,9 @@ class Leases(BaseCache):
         rendered = [self._pattern(it, None) for it in ("views.decorators.cache.cache_page.*", "template.cache.*")]
         # No pattern tells cached values from sessions, so those are never emptied.
         engine = Engine(values, "", [])
-        return Engines(engine, Renders(Engine(pages, "", rendered, limited_with=engine)), SessionReads(values.errors))
+        return Engines(
+            engine, Renders(Engine(pages, "", rendered, limited_with=engine)), Reads(values, self._read_shard)
+        )
 
     @property
     def renders(self) -> Renders:
@@ -116,7 +127,7 @@ class Leases(BaseCache):
             return default() if callable(default) else default
 
         value = finish(self._engines.values.get(name, Call(load, ttl or math.inf, 0, (), store.settings.timeout)))
-        if has_loaded and not store.failures and not store.is_outdated(name) and not store.hides(name):
+        if has_loaded and not store.is_failing(name) and not store.is_outdated(name) and not store.hides(name):
             # The key now holds a value, even if it was once taken with `add`.
             store.backlog.writes.release_locks([name])
             # Django's callers expect that a value which was set during the load wins.
@@ -165,11 +176,11 @@ class Leases(BaseCache):
         repeated, since, result = [it for it in items if group != KEYS or it not in locks], writes.since(), None
         engine.repeat_after_transactions(group, repeated)
         try:
-            if repeated and not locks and engine.store.is_known_down():
+            if repeated and not locks and engine.store.is_known_down(items if group == KEYS else None):
                 if self._ignores_errors():
                     return None
                 raise engine.store.exceptions.ConnectionError(KNOWN_OUTAGE)
-            result = delete()
+            result = self._insisting(items, delete) if group == KEYS and items and not locks else delete()
             return result
         finally:
             # With IGNORE_EXCEPTIONS, a failure returns None.
@@ -177,6 +188,39 @@ class Leases(BaseCache):
                 writes.release_locks(locks)
             elif repeated:
                 engine.store.backlog.add(engine, group, repeated, since)
+
+    def _insisting(self, names: list[str], delete: Callable[[], Any]) -> Any:
+        """Lets a deletion outlast a failover. An error in a signal handler would roll its save back."""
+        store, began = self._engines.values.store, now()
+        try:
+            # With IGNORE_EXCEPTIONS, a failure returns None.
+            if (result := delete()) is not None:
+                store.note(ONLY_SHARD, began, result)
+                return result
+            failure = store.exceptions.TimeoutError()
+        except store.errors as error:
+            if not store.is_passing(error):
+                raise
+            failure = error
+        try:
+            if now() < began + store.settings.deletion_timeout:
+                return finish(store.delete(names, began))
+            store.note(ONLY_SHARD, began, failure)
+            raise failure
+        except store.errors:
+            if self._ignores_errors():
+                return None
+            raise
+
+    def _reading(self, read: Callable[[], Any], missing: Any, key: Any = None) -> Any:
+        reads = self._engines.reads
+        try:
+            return reads.of_session(read) if is_session(key) else reads.once(read)
+        except reads.requests.errors as error:
+            if not self._ignores_errors():
+                raise
+            self._log_ignored(error)
+            return missing
 
     def _sweep(self, pattern: str, keeps_shared: bool = False, page: int | None = None) -> int | None:
         store = self._engines.values.store
@@ -262,27 +306,21 @@ class Leases(BaseCache):
         return super().lock(key, version, *args, **options)
 
     def _is_outdated(self, key: Any, version: int | None) -> bool:
-        engines = shared.get(self._identity)
-        backlog = engines.values.store.backlog if engines else None
-        return bool(
-            backlog
-            and (backlog.groups or backlog.hidden)
-            and engines
-            and engines.values.store.bypasses(self._name(key, version))
-        )
+        store = self._engines.values.store
+        return bool(store.backlog.groups or store.backlog.hidden) and store.bypasses(self._name(key, version))
 
     def get(self, key: Any, default: Any = None, version: int | None = None, *args: Any, **options: Any) -> Any:
         if self._is_outdated(key, version):
             return default
-        if is_session(key):
-            return self._engines.sessions.repeat(partial(super().get, key, default, version, *args, **options))
-        return super().get(key, default, version, *args, **options)
+        return self._reading(partial(super().get, key, default, version, *args, **options), default, key)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None, *args: Any, **options: Any) -> Any:
-        return super().get_many([key for key in keys if not self._is_outdated(key, version)], version, *args, **options)
+        wanted = [key for key in keys if not self._is_outdated(key, version)]
+        return self._reading(partial(super().get_many, wanted, version, *args, **options), {}) if wanted else {}
 
     def has_key(self, key: Any, version: int | None = None, *args: Any, **options: Any) -> Any:
-        return not self._is_outdated(key, version) and super().has_key(key, version, *args, **options)
+        read = partial(super().has_key, key, version, *args, **options)
+        return not self._is_outdated(key, version) and self._reading(read, None, key)
 
     def touch(
         self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any

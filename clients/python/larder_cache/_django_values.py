@@ -17,8 +17,9 @@ from django.core.exceptions import ImproperlyConfigured
 from redis.exceptions import NoPermissionError, ResponseError
 
 from ._globs import escaped
+from ._requests import is_unknown, says
 from ._runtime import Command, now
-from ._store import ENTRY_MAGIC, Entry, Store, is_unknown, millis, says
+from ._store import ENTRY_MAGIC, Entry, Store, millis
 
 FOREVER = 10 * 365 * 86_400
 # The start of a page's stamp. Other back ends unpickle it as None, and ignore the bytes that follow.
@@ -41,8 +42,6 @@ class PlainValues(Store):
 
     async def read_server(self, names: Sequence[str], has_tags: bool, shares: bool) -> list[Entry]:
         [name] = names
-        if self.is_paused():
-            return [Entry("down")]
         sent = now()
         [data] = await self.send([("GET", name)])
         if isinstance(data, Exception):

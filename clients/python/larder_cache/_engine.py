@@ -27,6 +27,7 @@ from ._options import CacheError, CacheTimeout
 from ._parts import builders
 from ._refreshes import Refreshes
 from ._replicas import Replicas
+from ._requests import KNOWN_OUTAGE
 from ._runtime import Command, Threads, Work, finish, log, now
 from ._store import Entry, Outcome, Store, refuse_shared
 from ._writes import Since
@@ -34,7 +35,6 @@ from ._writes import Since
 REFRESH_CHECKS_MAX = 1000
 UNWARMED = "the loaded values cannot be stored: the cache is unavailable or full, or a failed invalidation is still being repeated"
 DEFERRED = "An invalidation at the end of a transaction failed, and is repeated in the background"
-KNOWN_OUTAGE = "the server has not answered the last requests"
 
 
 @dataclass(slots=True)
@@ -352,7 +352,7 @@ class Engine(Core):
     async def reserve(self, name: str) -> bytes | None:
         """Begins a write to the source. Without a token, the write can only invalidate the key."""
         self.check_open()
-        token = None if self.store.is_known_down() else await self.store.reserve(name)
+        token = None if self.store.is_failing(name) else await self.store.reserve(name)
         self.forget(KEYS, [name])
         return token
 
@@ -450,7 +450,7 @@ class Engine(Core):
         backlog, since.visible_at = self.store.backlog, now()
         backlog.hidden_here()
         # Each further try would hold the request for as long as the first.
-        is_down = self.store.is_out or self.store.failures and now() < self.store.paused_until
+        is_down = any(map(self.store.is_failing, items))
         done = set() if is_down else set(finish(backlog.send(self.store, group, dict.fromkeys(items, since))))
         if failed := [it for it in items if it not in done]:
             backlog.add(self, group, failed, since)
@@ -478,7 +478,7 @@ class Engine(Core):
         ended, since = self.runtime.event(), self.store.backlog.writes.since()
         self.invalidations.add(ended)
         try:
-            if items and self.store.is_known_down():
+            if items and self.store.is_known_down(items if group == KEYS else None):
                 work.close()
                 raise self.store.exceptions.ConnectionError(KNOWN_OUTAGE)
             await work

@@ -225,10 +225,8 @@ class Load:
             store.count("fallbacks")
         for _, running in self.places.values():
             running.began = began
-        keys, is_cut_off = (
-            {name: self.keys[name] for name in self.entries},
-            self.is_down() and (store.is_out or store.failures > 0),
-        )
+        keys = {name: self.keys[name] for name in self.entries}
+        is_cut_off = self.is_down() and any(map(store.is_failing, keys))
         async with (
             as_request(store.settings.around_refresh, isinstance(store.runtime, Tasks))
             if self.is_background
@@ -264,7 +262,8 @@ class Load:
         }
         for name in times:
             call.outcomes[name] = "failed" if self.entries[name].state == "down" else "refused"
-        if is_newest:
+        # A load from before a failed invalidation still has its lease.
+        if is_newest and not (all_tags and store.backlog.has_any_tag(all_tags)):
             call.outcomes |= await store.write(storable, times, tags)
         else:
             call.outcomes |= dict.fromkeys(storable, "failed")

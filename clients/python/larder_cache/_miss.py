@@ -9,8 +9,9 @@ from ._loading import TOO_LATE, Call, Load, outer_loads
 from ._options import CacheTimeout
 from ._orphans import Orphan
 from ._refreshes import Refreshes
+from ._requests import POLL
 from ._runtime import now
-from ._store import POLL, Entry
+from ._store import Entry
 
 SLOW = "A load took longer than 'max_wait' (%g s), so waiting processes load too. Raise that option if your loads are this slow."
 

@@ -142,7 +142,25 @@ def lease_aware(client_class: type) -> Any:
     return LeaseAware if client_class is DefaultClient else type(client_class.__name__, (client_class, LeaseAware), {})
 
 
-class OnDjangoRedis(Leases, RedisCache):
+def raising(name: str) -> Callable[..., Any]:
+    def method(self: Any, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return getattr(self.client, name)(*args, **kwargs)
+        except ConnectionInterrupted as error:
+            raise error.__cause__ or error from None
+
+    return method
+
+
+class StrictReads(RedisCache):
+    """Its reads raise in spite of IGNORE_EXCEPTIONS, so that `Leases` can tell a failure from a miss."""
+
+    get = raising("get")
+    get_many = raising("get_many")
+    has_key = raising("has_key")
+
+
+class OnDjangoRedis(Leases, StrictReads):
     """The back end for settings that have options of django-redis."""
 
     def __init__(self, server: Any, params: dict[str, Any]) -> None:
@@ -168,6 +186,10 @@ class OnDjangoRedis(Leases, RedisCache):
 
     def _ignores_errors(self) -> bool:
         return bool(self._ignore_exceptions)
+
+    def _log_ignored(self, error: Exception) -> None:
+        if self._log_ignored_exceptions:
+            self.logger.error("Exception ignored", exc_info=error)
 
     def _name(self, key: Any, version: int | None) -> str:
         return str(self.client.make_key(key, version=version))

@@ -65,7 +65,7 @@ class Outage:
         elif (
             entry.state == "down"
             and not entry.is_full
-            and (store.is_out or store.backlog.is_cut_off or not store.is_outdated(name))
+            and (store.is_out or store.backlog.is_cut_off or not (entry.tags or store.is_outdated(name)))
         ):
             self.begin(name)
             return self.get(name, stale)

@@ -16,8 +16,9 @@ from ._loading import TOO_LATE
 from ._miss import SLOW
 from ._options import CacheTimeout
 from ._parts import Parts
+from ._requests import POLL
 from ._runtime import now
-from ._store import POLL, Entry, millis
+from ._store import Entry, millis
 
 MARKER_LIFE = 120
 CLAIMS_MAX = 1000

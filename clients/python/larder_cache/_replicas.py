@@ -3,10 +3,12 @@
 import math
 from collections.abc import Sequence
 
+from ._breaker import ONLY_SHARD
 from ._changes import changes
 from ._parts import builders
+from ._requests import is_unknown, says
 from ._runtime import now
-from ._store import DETAILS, PROBE_INTERVAL, Entry, Store, is_unknown, says
+from ._store import DETAILS, PROBE_INTERVAL, Entry, Store
 
 # The reader port stops using a replica that is about this far behind.
 LAG = 2
@@ -22,7 +24,7 @@ class Replicas:
     async def read(self, names: Sequence[str]) -> dict[str, Entry]:
         """Returns only hits. A replica may not have this process's recent changes, so those keys are left out."""
         # A loader would store what it builds from an old value for a whole TTL.
-        if builders() or now() < self.unused_until or self.store.is_paused():
+        if builders() or now() < self.unused_until or self.store.breaker.is_paused(ONLY_SHARD):
             return {}
         sent, is_plain, found = now(), now() < self.primary.plain_until, {}
         names = [

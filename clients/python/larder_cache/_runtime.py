@@ -25,6 +25,7 @@ T = TypeVar("T")
 Work = Coroutine[Any, Any, T]
 Alternative = Callable[[], Work[T | None]]
 ALTERNATIVE_POLL = 0.1
+DEADLINE_STEPS = 4
 Command = tuple[str | bytes | int, ...]
 # Deadlines and the order of events need a clock that runs, also in a test that has frozen those of `time`.
 now = (
@@ -122,13 +123,30 @@ class Threads:
 
 
 class Deadline:
-    """Like `asyncio.timeout`, but it repeats its cancellation. On Python 3.11, redis-py can swallow one while it sends."""
+    """Like `asyncio.timeout`, but it repeats its cancellation. On Python 3.11, redis-py can swallow one while it sends.
+
+    Its time passes in several steps. A stall of the event loop uses up only one, so the replies that have arrived are still read.
+    """
+
+    # When a step last ended much too late.
+    stalled_at = 0.0
 
     def __init__(self, seconds: float) -> None:
         task = asyncio.current_task()
         assert task
         self.task, self.others, self.own = task, task.cancelling(), 0
-        self.timer = task.get_loop().call_later(seconds, self.cancel)
+        self.step = seconds / DEADLINE_STEPS
+        self.timer = task.get_loop().call_later(self.step, self.tick, DEADLINE_STEPS - 1)
+
+    def tick(self, steps_left: int) -> None:
+        loop = self.task.get_loop()
+        due = self.timer.when() if hasattr(self.timer, "when") else loop.time()
+        if loop.time() > due + self.step:
+            Deadline.stalled_at = now()
+        if steps_left:
+            self.timer = loop.call_later(self.step, self.tick, steps_left - 1)
+        else:
+            self.cancel()
 
     def cancel(self) -> None:
         self.own += 1

@@ -3,16 +3,17 @@
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any, Literal
 
-from ._backlog import backlog_of
-from ._connections import ask_patiently, is_in_memory, library_of
+from ._connections import ask_patiently, is_in_memory
 from ._lifetime import Lifetime, Times
 from ._options import CacheError, Settings, TagsUnsupported
 from ._orphans import Orphan, Orphans
 from ._parts import builders
+from ._requests import Requests, is_unknown, says
 from ._runtime import Command, Tasks, Threads, log, now
 
 COUNTERS = (
@@ -32,9 +33,6 @@ COUNTERS = (
 QUEUE_MARK = "\0writes{"
 ENTRY_MAGIC = b"L\x01"
 PLAIN_ABSENT = b"\0absent"
-POLL = 0.02
-FAILURES_BEFORE_PAUSE = 3
-PAUSE = 1
 PROBE_INTERVAL = 5
 WARNING_INTERVAL = 10
 TAGS_MAX = 1024
@@ -114,14 +112,6 @@ def scoped_tags(scope: str, tags: Iterable[str]) -> list[str]:
     return names
 
 
-def says(reply: object, *phrases: str) -> bool:
-    return isinstance(reply, Exception) and any(phrase in str(reply) for phrase in phrases)
-
-
-def is_unknown(reply: object) -> bool:
-    return says(reply, "unknown command", "unsupported command", "command doesn't exist", "command called from script")
-
-
 def refuse_shared(error: Exception) -> None:
     if says(error, SHARED):
         raise CacheError(
@@ -129,31 +119,19 @@ def refuse_shared(error: Exception) -> None:
         ) from error
 
 
-class Store:
+class Store(Requests):
     def __init__(self, runtime: Threads | Tasks, settings: Settings) -> None:
-        self.runtime = runtime
-        self.settings = settings
+        super().__init__(runtime, settings)
         self.lease: Command = () if settings.lease == SERVER_LEASE else ("LEASE", millis(settings.lease))
-        self.failures = 0
-        # The cache rides out an outage, and no read asks the server.
-        self.is_out = False
-        self.paused_until = self.plain_until = self.quiet_until = -math.inf
+        self.plain_until = self.quiet_until = -math.inf
         self.compress_above = None if is_in_memory(runtime.client) else settings.compress_above
         # The details cost a hit a tenth more, so a cache asks for them only once it has a use for them.
         self.keeps_copies = bool(settings.local_ttl or settings.outage_ttl)
         self.wants_details = self.compress_above is not None or self.keeps_copies
-        self.backlog = backlog_of(runtime.client)
         # Until these times, a key whose refresh has failed is not refreshed again.
         self.rests: dict[str, float] = {}
         self.counts: dict[str, float] = dict.fromkeys(COUNTERS, 0)
         self.warned: set[str] = set()
-        library = library_of(runtime.client).title()
-        self.exceptions: Any = import_module(f"{library.lower()}.exceptions")
-        self.errors: tuple[type[Exception], ...] = (
-            getattr(self.exceptions, f"{library}Error"),
-            getattr(self.exceptions, f"{library}ClusterException"),
-            OSError,
-        )
         self.orphans = Orphans(runtime, settings.lease, self.errors)
 
     def count(self, counter: str) -> None:
@@ -169,42 +147,6 @@ class Store:
         if entry.is_stale:
             self.count("stale_hits")
 
-    def is_forbidden(self, error: Exception) -> bool:
-        return isinstance(error, (self.exceptions.NoPermissionError, self.exceptions.AuthenticationError))
-
-    def is_known_down(self) -> bool:
-        """Whether a request would only wait for its timeout. A repetition or a probe will find out when that changes."""
-        if self.is_out or self.backlog.is_cut_off and self.backlog.groups:
-            return True
-        return self.failures >= FAILURES_BEFORE_PAUSE and now() < self.paused_until
-
-    def is_pool_full(self, error: Exception) -> bool:
-        return isinstance(error, self.exceptions.MaxConnectionsError) or says(error, "Too many connections")
-
-    def is_outage(self, error: Exception) -> bool:
-        return not isinstance(
-            error, (self.exceptions.ResponseError, self.exceptions.AuthenticationError)
-        ) and not is_unknown(error)
-
-    async def send(self, commands: Sequence[Command], patience: float | None = None) -> list[Any]:
-        """Returns a reply or an error for each command."""
-        began = now()
-        while commands:
-            try:
-                replies: list[Any] = await self.runtime.send(commands, patience)
-            except self.errors as error:
-                if self.is_pool_full(error) and now() < began + self.settings.deletion_timeout:
-                    await self.runtime.sleep(POLL)
-                    continue
-                self.backlog.is_cut_off = self.is_outage(error)
-                if self.is_outage(error):
-                    self.failures += 1
-                    self.paused_until = now() + PAUSE
-                return [error] * len(commands)
-            self.failures, self.backlog.is_cut_off = 0, False
-            return replies
-        return []
-
     def warn(self, what: str, error: Exception) -> None:
         if now() >= self.quiet_until:
             self.quiet_until = now() + WARNING_INTERVAL
@@ -215,15 +157,6 @@ class Store:
             self.warned.add(message)
             log.warning(message, *arguments)
 
-    def is_paused(self) -> bool:
-        """After several failures in a row, only one read per pause tries the server."""
-        if self.failures < FAILURES_BEFORE_PAUSE:
-            return False
-        if now() < self.paused_until:
-            return True
-        self.paused_until = now() + PAUSE
-        return False
-
     def rest(self, names: Iterable[str]) -> None:
         if len(self.rests) >= RESTS_MAX:
             running = {name: end for name, end in self.rests.copy().items() if end > now()}
@@ -232,7 +165,7 @@ class Store:
 
     def end_pauses(self, names: Iterable[str]) -> None:
         """Lets the next read ask the server, and refresh these keys, whatever has failed before."""
-        self.failures = 0
+        self.breaker.streaks.clear()
         for name in names:
             self.rests.pop(name, None)
 
@@ -241,7 +174,7 @@ class Store:
 
     def is_outdated(self, name: str) -> bool:
         """Whether the entry may be one whose invalidation has failed."""
-        return self.backlog.covers(name, self.settings.tag_scope)
+        return self.backlog.covers(name)
 
     def hides(self, name: str) -> bool:
         """Whether this thread's transaction has invalidated the entry."""
@@ -252,9 +185,12 @@ class Store:
             return True
         if not self.backlog.groups or not self.is_outdated(name):
             return False
+        self.warn_of_bypass()
+        return True
+
+    def warn_of_bypass(self) -> None:
         self.backlog.attend(self)
         self.warn("Reads go to the loader", CacheError("an invalidation has failed, and is being repeated"))
-        return True
 
     def fall_back(self) -> None:
         """The server is probed again later, because the application may be moved while it runs."""
@@ -287,22 +223,27 @@ class Store:
         self, names: Sequence[str], has_tags: bool, shares: bool = False, takes_stale: bool = True
     ) -> list[Entry]:
         """With `shares`, an entry also describes another caller's lease."""
-        if not self.backlog.groups and not self.backlog.hidden:
+        if not (self.backlog.groups or self.backlog.hidden or self.breaker.streaks or self.is_out):
             entries = await self.read_server(names, has_tags, shares)
         else:
             wanted = [name for name in names if not self.bypasses(name)]
+            # A batch is one try of each shard.
+            shards = {name: self.shard_of(name) for name in wanted}
+            paused = {it for it in set(shards.values()) if self.is_out or self.breaker.is_paused(it)}
+            wanted = [name for name in wanted if shards[name] not in paused]
             found = dict(zip(wanted, await self.read_server(wanted, has_tags, shares))) if wanted else {}
             outdated = {name: it for name, it in found.items() if self.backlog.has_any_tag(it.tags or ())}
             await self.release(outdated)
-            entries = [found[name] if name in found and name not in outdated else Entry("down") for name in names]
+            if outdated:
+                self.warn_of_bypass()
+            found |= {name: Entry("down", tags=it.tags) for name, it in outdated.items()}
+            entries = [found.get(name) or Entry("down") for name in names]
         for at, entry in enumerate(entries):
             if entry.is_stale and not takes_stale:
                 entries[at] = entry.without_value(shares)
         return entries
 
     async def read_server(self, names: Sequence[str], has_tags: bool, shares: bool) -> list[Entry]:
-        if self.is_out or self.failures and self.is_paused():
-            return [Entry("down") for _ in names]
         sent = now()
         if sent < self.plain_until and not has_tags:
             return await self.read_plain(names)
@@ -322,6 +263,8 @@ class Store:
                     entry = Entry("busy" if name in resting else reply[0].decode(), sent, token=reply[2])
                 else:
                     entry = self.hit(sent, reply[1], reply[2], reply[0]) or await self.discard(name)
+                if entry.state == "busy" and self.repeated_at > sent:
+                    self.orphans.add(Orphan(name, None, sent))
                 entries.append(entry.with_lease(*reply[3:]) if shares and len(reply) > 3 else entry)
         except BaseException as error:
             # A refused read of a single key has taken no lease.
@@ -333,7 +276,7 @@ class Store:
 
     async def peek(self, name: str) -> Entry:
         """Reads without taking a lease."""
-        if self.is_out or self.bypasses(name) or self.failures and self.is_paused():
+        if self.bypasses(name) or self.is_paused(name):
             return Entry("down")
         sent = now()
         if sent < self.plain_until:
@@ -345,7 +288,10 @@ class Store:
         if isinstance(reply, Exception):
             return Entry("miss", sent) if says(reply, *OTHER_FORMAT) else self.failed(reply)
         entry = reply[0] != b"miss" and self.hit(sent, reply[1], None, reply[0]) or Entry("miss", sent)
-        return Entry("down") if entry.tags and self.backlog.has_any_tag(entry.tags) else entry
+        if entry.tags and self.backlog.has_any_tag(entry.tags):
+            self.warn_of_bypass()
+            return Entry("down", tags=entry.tags)
+        return entry
 
     async def force(self, name: str, has_tags: bool) -> Entry | None:
         """Takes the lease even of a fresh entry. Returns None if the entry is unreadable."""
@@ -432,6 +378,9 @@ class Store:
             raise CacheError(f"the server refuses the read: {error}") from error
         if isinstance(error, self.exceptions.OutOfMemoryError):
             self.warn("The cache is full, so loaded values are not stored", error)
+            return Entry("down", is_full=True)
+        if self.is_pool_full(error):
+            self.warn("The client has no free connection, so reads go to the loader", error)
             return Entry("down", is_full=True)
         self.warn("The cache is unavailable, so reads go to the loader", error)
         return Entry("down")
@@ -552,10 +501,20 @@ class Store:
                 if isinstance(reply, Exception):
                     self.warn("A lease was not extended", reply)
 
-    async def delete(self, names: Sequence[str]) -> None:
-        for reply in await self.send([("DEL", name) for name in names], self.settings.deletion_timeout):
-            if isinstance(reply, Exception):
-                raise reply
+    async def delete(self, names: Sequence[str], began: float | None = None) -> int:
+        """Returns the number of deleted keys. `began` is the start of an attempt by other means."""
+        left, count = list(names), 0
+
+        async def attempt() -> int:
+            nonlocal left, count
+            replies = await self.send([("DEL", name) for name in left], self.settings.deletion_timeout)
+            count += sum(it for it in replies if not isinstance(it, Exception))
+            left = [name for name, reply in zip(left, replies) if isinstance(reply, Exception)]
+            if left:
+                raise next(it for it in replies if isinstance(it, Exception))
+            return count
+
+        return await self.insist(attempt, began)
 
     async def delete_tagged(self, scope: str, names: Sequence[str]) -> None:
         tags = scoped_tags(scope, names)
@@ -576,9 +535,7 @@ class Store:
     ) -> int:
         """Returns the number of deleted keys. `page` is the COUNT of SCAN, if that is needed."""
         # A pass over all keys may take the whole `timeout`, which only a server that answers is given.
-        [reply] = await self.send([("EXISTS", pattern)], self.settings.deletion_timeout)
-        if isinstance(reply, Exception) and self.is_outage(reply):
-            raise reply
+        await self.insist(partial(self.require_answer, pattern))
         if not spared() and (count := await self.delete_on_server(pattern, socket_timeout, keeps_shared)) is not None:
             return count
         count, names = 0, []
@@ -589,6 +546,11 @@ class Store:
             if len(names) == 1000:
                 count, names = count + await self.delete_found(names, spared, keeps_shared), []
         return count + await self.delete_found(names, spared, keeps_shared)
+
+    async def require_answer(self, name: str) -> None:
+        [reply] = await self.send([("EXISTS", name)], self.settings.deletion_timeout)
+        if isinstance(reply, Exception) and self.is_outage(reply):
+            raise reply
 
     async def delete_on_server(self, pattern: str, socket_timeout: float, keeps_shared: bool) -> int | None:
         """Returns None if the keys must be found by SCAN."""
@@ -607,15 +569,14 @@ class Store:
 
     async def invalidate(self, *selection: str, socket_timeout: float = 0) -> int | None:
         """Returns the number of deleted keys, or None if the server lacks this kind of invalidation. A `socket_timeout` replaces that of the client."""
-        deadline = now() + self.settings.timeout
-        while True:
-            try:
-                if socket_timeout:
-                    return int(await ask_patiently(self.runtime.client, socket_timeout, "CACHE.INVALIDATE", *selection))
-                return int(await self.runtime.send_to_any(("CACHE.INVALIDATE", *selection), self.settings.timeout))
-            except self.errors as error:
-                if is_unknown(error):
-                    return None
-                if not self.is_pool_full(error) or now() >= deadline:
-                    raise
-            await self.runtime.sleep(POLL)
+        command = ("CACHE.INVALIDATE", *selection)
+        if socket_timeout:
+            attempt = partial(ask_patiently, self.runtime.client, socket_timeout, *command)
+        else:
+            attempt = partial(self.runtime.send_to_any, command, self.settings.timeout)
+        try:
+            return int(await self.insist(attempt))
+        except self.errors as error:
+            if is_unknown(error):
+                return None
+            raise

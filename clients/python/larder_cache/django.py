@@ -109,7 +109,7 @@ class LeaseAwareClient(RedisCacheClient):
 
 
 class Forgiving:
-    """A client whose failures are misses, for the option IGNORE_EXCEPTIONS."""
+    """A client whose methods return None after a failure, for the option IGNORE_EXCEPTIONS. `Leases` sees to the reads."""
 
     def __init__(self, client: LeaseAwareClient, store: Store) -> None:
         self.client, self.store = client, store
@@ -122,9 +122,9 @@ class Forgiving:
                 return method(*args, **kwargs)
             except self.store.errors as error:
                 self.store.warn(f"The cache's '{name}' failed, and IGNORE_EXCEPTIONS is set", error)
-                return args[1] if name == "get" else {} if name == "get_many" else None
+                return None
 
-        return call if callable(method) else method
+        return call if callable(method) and name not in ("get", "get_many", "has_key") else method
 
 
 class Connections:
@@ -169,6 +169,9 @@ class OnDjango(RedisCache):
                 "IGNORE_EXCEPTIONS", site.configured and getattr(site, "DJANGO_REDIS_IGNORE_EXCEPTIONS", False)
             )
         )
+
+    def _log_ignored(self, error: Exception) -> None:
+        self._store.warn("A read of the cache failed, and IGNORE_EXCEPTIONS is set", error)
 
     @cached_property
     def _cache(self) -> Any:
