@@ -202,13 +202,11 @@ class Templates(unittest.TestCase):
             assert [read(None, 1), read("None", 1)] == [[None, 1], ["None", 1]]
 
     def test_an_argument_cannot_reach_the_key_of_another_function(self):
-        client = MemoryClient()
-        users, emails = Cache(client, "user"), Cache(client, "user:email")
+        users = Cache(MemoryClient(), "user")
         profile = users.cached("{name}", ttl=600)(lambda name: "profile")
         others = {
             "ada:phone": lambda: users.cached("{name}:phone", ttl=600)(lambda name: "phone")("ada"),
             "count": lambda: users.cached("count", ttl=600)(lambda: "count")(),
-            "email:ada": lambda: emails.cached("{name}", ttl=600)(lambda name: "email")("ada"),
         }
         with self.assertLogs("larder_cache"):
             for name, other in others.items():

@@ -5,7 +5,7 @@ import os
 import random
 import subprocess
 import unittest
-from collections import defaultdict, namedtuple
+from collections import namedtuple
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -18,7 +18,6 @@ from zoneinfo import ZoneInfo
 import pydantic
 import redis.asyncio
 import valkey.asyncio
-from django.utils.safestring import SafeString
 from larder_cache import AsyncCache, Cache, CacheError, TypedJson
 from stage import HERE, PATIENCE, Server, folder, names, reserve_port, server, until
 
@@ -73,7 +72,7 @@ class Values(unittest.TestCase):
 
     def test_a_value_that_would_change_is_refused_with_the_cure(self) -> None:
         cache = Cache(server().client, next(names))
-        for changed in [{"a": HTTPStatus.OK}, [Row(1)], defaultdict(list), {SafeString("a"): 1}]:
+        for changed in [{"a": HTTPStatus.OK}, [Row(1)]]:
             self.assertRaisesRegex(TypeError, r"codec=TypedJson\(", cache.get_or_load, "k", lambda _, changed=changed: changed, ttl=600)
         assert cache.get("k", "missing") == "missing"
 
@@ -130,6 +129,6 @@ class Values(unittest.TestCase):
 
     def test_node(self) -> None:
         env = {**os.environ, "PORT": str(server().port), "OWN_PORT": str(Server().port)}
-        for file in ["node_tests.js", "node_writes.js"]:
+        for file in ["node_tests.js", "node_writes.js", "node_arguments.js"]:
             run = subprocess.run(["node", HERE / file], cwd=folder(), env=env, capture_output=True, text=True, timeout=PATIENCE, check=False)
             assert run.returncode == 0, run.stdout + run.stderr

@@ -12,6 +12,7 @@ const { checkLifetime, timesOf } = require("./lifetime.js");
 const { accepts, handTags, handed, outerLoads } = require("./loading.js");
 const { Local, noteInvalidated } = require("./local.js");
 const { Miss } = require("./miss.js");
+const { Names } = require("./names.js");
 const { Outage } = require("./outage.js");
 const { Refreshes } = require("./refreshes.js");
 const { Replicas } = require("./replicas.js");
@@ -54,6 +55,7 @@ const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
 const insides = new WeakMap();
 const REFRESH_CHECKS_MAX = 1000;
 const LONE_SURROGATE = /\p{Surrogate}/u;
+const IN_OTHER_CACHE = "their key falls under another cache of this process.";
 const UNWARMED = "the loaded values cannot be stored: the cache is unavailable or full, or a failed invalidation is still being repeated";
 
 /** Returns a glob pattern that matches only this text. @param {string} text */
@@ -80,6 +82,7 @@ class Cache {
   #parts;
   #store;
   #prefix;
+  #names;
   #scope;
   #timeout;
   #local;
@@ -97,6 +100,7 @@ class Cache {
     this.#client = client;
     this.#store = new Store(driver, settings, backlogOf(client));
     this.#prefix = `${driver.prefix}${name}:`;
+    this.#names = new Names(client, this.#prefix);
     this.#scope = driver.prefix + settings.tagScope;
     this.#timeout = settings.timeout;
     this.#local = settings.localTtl && !driver.isInMemory ? new Local(driver, this.#store, this.#prefix, settings) : undefined;
@@ -338,14 +342,14 @@ class Cache {
     if (refusal) throw refusal;
   }
 
-  /** @param {(...args: any) => unknown} fn @param {(...args: any) => Policy & {key: Key}} describe @param {{ignore?: readonly (number | "this")[]}} options */
+  /** @param {(...args: any) => unknown} fn @param {(...args: any) => Policy & {key: Key}} describe @param {{ignore?: readonly (number | string)[]}} options */
   cached(fn, describe, { ignore = [] } = {}) {
     const [cache, keys] = [this, new Keys(fn, describe, ignore, this.#client, this.#prefix)];
     /** @this {unknown} @param {unknown[]} args */
     async function read(...args) {
       const { key, ...policy } = describe.apply(this, args);
       keys.check(this, args, key);
-      const reason = keys.ambiguity(this, args, cache.#name(key).slice(cache.#prefix.length));
+      const reason = cache.#names.otherCache(cache.#prefix + key) ? IN_OTHER_CACHE : keys.ambiguity(this, args, cache.#name(key).slice(cache.#prefix.length));
       if (reason) {
         cache.#store.warnOnce(keys.name + reason, `Some calls of ${keys.name} are not cached, because ${reason}`);
         handTags(cache.#parts, policy.tags ?? []);
@@ -357,7 +361,8 @@ class Cache {
     /** @this {unknown} @param {unknown[]} args */
     async function invalidate(...args) {
       // In `read.invalidate()`, the function itself must not stand in for the object whose key is meant.
-      await cache.invalidate(describe.apply(this === read ? undefined : this, args).key);
+      const { key } = describe.apply(this === read ? undefined : this, args);
+      if (!cache.#names.otherCache(cache.#prefix + key)) await cache.invalidate(key);
     }
     return Object.assign(read, { invalidate });
   }
@@ -458,7 +463,10 @@ class Cache {
     if (typeof key !== "string" && typeof key !== "number") throw new TypeError("a key must be a string or a number");
     // UTF-8 has the same bytes for each of them.
     if (typeof key === "string" && LONE_SURROGATE.test(key)) throw new TypeError("a key cannot contain half of a surrogate pair: pass it through JSON.stringify");
-    return this.#prefix + key;
+    const name = this.#prefix + key;
+    const other = this.#names.otherCache(name);
+    if (other) throw new RangeError(`a key of the cache '${this.#prefix.slice(0, -1)}' falls under the cache '${other}': use that cache, or rename one of the two`);
+    return name;
   }
 
   /** @param {Call["loader"]} loader @param {Policy} policy @param {boolean} isBatch @returns {Call} */

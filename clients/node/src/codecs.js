@@ -3,6 +3,7 @@
 // A value that JSON keeps is plain JSON. In any other, `{"$larder": type, "value": ...}` stands for each part that JSON would change, and
 // the text follows a prefix that is no JSON. A reader that does not know the format therefore has a miss. _codecs.py has the same format.
 "use strict";
+const { isDate, isMap, isSet } = require("node:util").types;
 
 /** @import { Codec, Conversion } from "./index.js" */
 
@@ -23,6 +24,32 @@ function typeOf(value) {
   const prototype = Object.getPrototypeOf(value);
   if (!prototype) return "dictionary";
   return Object.hasOwn(prototype, "constructor") ? prototype.constructor.name : "derived object";
+}
+
+/** The built-in type as which an object of another class is stored, if that loses none of its data. @param {any} value @param {string} type */
+function baseOf(value, type) {
+  // postgres.js returns its rows in a subclass.
+  if (Array.isArray(value)) return "Array";
+  // pg returns an interval in this class, whose fields are all of its data.
+  if (type === "PostgresInterval") return "Object";
+  if (Buffer.isBuffer(value)) return "Buffer";
+  const base = isDate(value) ? "Date" : isMap(value) ? "Map" : isSet(value) ? "Set" : undefined;
+  return base && !Object.keys(value).length ? base : type;
+}
+
+/** Whether JSON keeps a value. Finding that out is much faster than making a marked copy. @param {any} value @returns {boolean} */
+function isPlain(value) {
+  const type = typeof value === "string" ? "scalar" : typeOf(value);
+  if (type !== "Array" && type !== "Object") return type === "scalar";
+  return !hasMoreThanItems(value) && !(MARK in value) && (type === "Array" ? value : Object.values(value)).every(isPlain);
+}
+
+/** @param {any} value @param {string} type */
+function refusal(value, type) {
+  const hasClass = typeof value === "object" && /^[\w$]+$/.test(type);
+  const codec = hasClass ? `, or give the cache codec: typedJson({ ${type}: { type: ${type}, encode, decode } })` : "";
+  const cure = type === "Result" && Array.isArray(value.rows) ? "return its rows" : `convert it to a built-in type such as a plain object${codec}`;
+  return new TypeError(`cannot store a ${type || "class without a name"} so that it comes back unchanged: ${cure}`);
 }
 
 /** @param {object} value */
@@ -82,7 +109,7 @@ function parse(text) {
 
 /** @param {any} value @param {(item: any) => unknown} convert */
 function mapItems(value, convert) {
-  return Array.isArray(value) ? value.map((it) => convert(it)) : Object.fromEntries(Object.entries(value).map(([key, it]) => [key, convert(it)]));
+  return Array.isArray(value) ? Array.from(value, (it) => convert(it)) : Object.fromEntries(Object.entries(value).map(([key, it]) => [key, convert(it)]));
 }
 
 /** @param {any} value @param {(type: string) => ((stored: any) => unknown) | undefined} readerOf @returns {unknown} */
@@ -106,22 +133,21 @@ function codecFor(classes, needsPrefix) {
 
   /** @param {any} value @param {Set<string>} types @returns {unknown} */
   function mark(value, types) {
-    const type = names.find((name) => value instanceof classes[name].type) ?? typeOf(value);
+    let type = names.find((name) => value instanceof classes[name].type) ?? typeOf(value);
     if (type === "scalar") return value;
-    const isPlain = type === "Array" || type === "Object";
-    if (isPlain && hasMoreThanItems(value)) throw new TypeError("cannot store symbols as keys, or an array with holes or properties: copy the items");
-    if (isPlain && !isMarker(value)) return mapItems(value, (it) => mark(it, types));
+    if (!conversions.has(type)) type = baseOf(value, type);
+    const hasItems = type === "Array" || type === "Object";
+    if (hasItems && hasMoreThanItems(value)) throw new TypeError("cannot store symbols as keys, or an array with holes or properties: copy the items");
+    if (hasItems && !isMarker(value)) return mapItems(value, (it) => mark(it, types));
     const conversion = conversions.get(type);
-    if (!conversion) {
-      const cure = `convert it to a built-in type such as a plain object, or give the cache codec: typedJson({ ${type}: { type, encode, decode } })`;
-      throw new TypeError(`cannot store a ${type} so that it comes back unchanged: ${cure}`);
-    }
+    if (!conversion) throw refusal(value, type);
     types.add(type);
     return { [MARK]: type, value: mark(conversion.encode(value), types) };
   }
 
   return {
     encode(value) {
+      if (!names.length && isPlain(value)) return JSON.stringify(value);
       const types = new Set();
       const text = JSON.stringify(mark(value, types));
       return types.size ? TYPED + text : text;

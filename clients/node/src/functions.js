@@ -1,8 +1,11 @@
 // Keeps the calls of cached functions from sharing a key. The key comes from code, so it is tried with other arguments.
 "use strict";
+const { isSet } = require("node:util").types;
+const { destructured, isPlain, opaqueParts, replaced, valueAt } = require("./arguments.js");
 
 /** @typedef {(...args: any) => {key: import("./index.js").Key}} Describe */
 
+/** @import { Path } from "./arguments.js" */
 /** @typedef {string[]} Shape The fixed texts before, between and after the arguments in a key. */
 /**
  * @typedef {object} Registry What is known of the cached functions of one client. Its keys and shapes begin with their caches' prefixes.
@@ -18,7 +21,7 @@ const MARKERS_MAX = 100;
 const DEPTH_MAX = 2;
 const RUNS_ON = "an argument contains the text that follows it in the key. Put that argument last, or use another separator.";
 const LOOKS_LIKE_NULL = "the strings 'null' and 'undefined' would share their keys with those values.";
-const LOSES_PART = "the key loses a part of an argument, as the text of a Date or of an array does. Use JSON.stringify for it.";
+const LOSES_PART = "the key loses a part of an argument, as the text of a Date or of an array does. Use keyOf for it.";
 const OVERLAPS = "their key could also be that of another function. Begin each function's key with a text of its own.";
 
 /** @type {WeakMap<object, Registry>} */
@@ -45,9 +48,6 @@ function fits(name, shape) {
 /** A key that fits several shapes belongs to the one with the most fixed text, and to none in a tie. @param {Shape} shape */
 const rank = (shape) => 2 * shape.join("").length + Number(shape.length === 1);
 
-/** @param {any} value */
-const isPlain = (value) => Object.prototype.toString.call(value) === "[object Object]" && !Object.getPrototypeOf(Object.getPrototypeOf(value) ?? value);
-
 /** Returns a copy with markers for its strings and numbers, which it appends to `leaves`. @param {any} value @param {unknown[]} leaves @returns {any} */
 function marked(value, leaves, depth = 0) {
   if (leaves.length >= MARKERS_MAX) return value;
@@ -58,8 +58,10 @@ function marked(value, leaves, depth = 0) {
   return isPlain(value) ? Object.fromEntries(Object.entries(value).map(([name, it]) => [name, marked(it, leaves, depth + 1)])) : value;
 }
 
-/** Whether the key has the default text of an argument, which other values have too. @param {string} key @param {any} value */
-function losesPartOf(key, value) {
+/** Whether the key has the default text of an argument, which other values have too. @param {string} key @param {any} value @returns {boolean} */
+function losesPartOf(key, value, depth = 0) {
+  if (isSet(value)) return losesPartOf(key, [...value]);
+  if (isPlain(value)) return depth < DEPTH_MAX && Object.values(value).some((it) => losesPartOf(key, it, depth + 1));
   if (Array.isArray(value)) return value.some((it) => typeof it === "string" && it.includes(",") && key.includes(it)) && key.includes(`${value}`) && !key.includes(JSON.stringify(value));
   return Object.prototype.toString.call(value) === "[object Date]" && value.getMilliseconds() > 0 && key.includes(`${value}`);
 }
@@ -85,23 +87,27 @@ class Keys {
   /** The positions of the arguments, and "this", that are known to reach the key or are ignored. @type {Set<number | string>} */
   #covered;
   #readsThis;
+  /** The paths of the parameters that the function destructures. */
+  #named;
   /** It is unknown if the key needs other arguments than strings. @type {Shape | undefined} */
   #shape;
   /** The shapes that may own some of this function's keys, and the number of known shapes when they were chosen. @type {[Shape[], number]} */
   #rivals = [[], 0];
 
   /**
-   * @param {Function} fn @param {Describe} describe @param {readonly (number | "this")[]} ignore
+   * @param {Function} fn @param {Describe} describe @param {readonly (number | string)[]} ignore
    * @param {object} client @param {string} prefix
    */
   constructor(fn, describe, ignore, client, prefix) {
     this.source = `${fn}`;
     this.name = fn.name || "the function";
     this.describe = describe;
+    this.ignore = ignore;
     this.registry = registryOf(client);
     this.prefix = prefix;
     this.#covered = new Set(/\bthis\b/.test(this.source) ? ignore : [...ignore, "this"]);
     this.#readsThis = !this.#covered.has("this");
+    this.#named = destructured(this.source);
     // Callers such as `map` pass more arguments than a function takes. Its `length` does not count optional ones.
     const hasOptional = /^[^)]*(=(?!>)|\.\.\.)|\barguments\b|\[native code\]/.test(this.source);
     this.count = hasOptional ? Infinity : fn.length;
@@ -149,9 +155,25 @@ class Keys {
       const withOther = (/** @type {unknown} */ other) => () => this.describe.apply(self, args.map((it, place) => (place === at ? other : it)));
       this.#cover(at, substitutes(args[at]).every((other) => keeps(withOther(other), key)));
     }
+    const keepsWith = (/** @type {Path} */ path, /** @type {unknown} */ other) => keeps(() => this.describe.apply(self, replaced(args, path, other)), key);
+    for (const path of this.#named.flatMap((it) => it.paths(args))) {
+      const name = path.slice(1).join(".");
+      const value = valueAt(args, path);
+      if (value === undefined || this.#covered.has(path.join(".")) || this.#ignores(path)) continue;
+      this.#cover(name, substitutes(value).every((other) => keepsWith(path, other)), path.join("."));
+    }
+    for (const path of opaqueParts(args)) {
+      if (this.#ignores(path)) continue;
+      // JSON.stringify writes such a value as an empty object, or leaves it out.
+      if ((keepsWith(path, {}) || keepsWith(path, undefined)) && !keepsWith(path, "other")) {
+        const type = valueAt(args, path).constructor?.name;
+        throw new TypeError(`the key of ${this.name} loses the contents of a ${type}, so a call could get the result of another: build the key with keyOf(...args)`);
+      }
+    }
     if (self !== undefined && !this.#covered.has("this")) this.#cover("this", keeps(() => this.describe.apply(undefined, args), key));
-    if (`${key}`.includes("[object Object]") && args.some((it) => it && typeof it === "object")) {
-      throw new TypeError(`the key of ${this.name} contains "[object Object]", which all objects share: name the object's fields in it`);
+    const [tag] = args.some((it) => it && typeof it === "object") ? (/\[object \w+\]/.exec(`${key}`) ?? []) : [];
+    if (tag) {
+      throw new TypeError(`the key of ${this.name} contains "${tag}", which all such objects share: name the object's fields in it, or use keyOf`);
     }
   }
 
@@ -167,13 +189,19 @@ class Keys {
     owners.set(name, own);
   }
 
-  /** @param {number | "this"} input @param {boolean} isOmitted */
-  #cover(input, isOmitted) {
+  /** Whether `ignore` has the position of an argument, or the name of a property on the way to this part of it. @param {Path} path */
+  #ignores([position, ...names]) {
+    return this.ignore.includes(position) || names.some((_, at) => this.ignore.includes(names.slice(0, at + 1).join(".")));
+  }
+
+  /** @param {number | string} input @param {boolean} isOmitted @param {number | string} id */
+  #cover(input, isOmitted, id = input) {
     if (isOmitted) {
-      const [what, cure] = [input === "this" ? "'this'" : `argument ${input}`, `cached(fn, describe, { ignore: [${JSON.stringify(input)}] })`];
+      const what = typeof input === "string" ? `'${input}'` : `argument ${input}`;
+      const cure = `cached(fn, describe, { ignore: ${JSON.stringify([...this.ignore, input])} })`;
       throw new TypeError(`the key of ${this.name} omits ${what}, so a call could get the result of another. If the result does not depend on it, use ${cure}`);
     }
-    this.#covered.add(input);
+    this.#covered.add(id);
   }
 }
 

@@ -117,11 +117,11 @@ export class Cache {
   writeThrough<K extends Key, V>(key: K, write: (key: K) => V | PromiseLike<V>, policy: Omit<Policy<V>, "signal"> & { version?: (value: NonNullable<V>) => number | bigint }): Promise<Cached<V>>;
   /** Loads and caches a value even if the cached one is fresh, which other callers get meanwhile. It rejects if the cache or the loader fails. */
   refresh<K extends Key, V>(key: K, loader: Loader<K, V>, policy: Policy<Cached<V>>): Promise<Cached<V>>;
-  /** Caches a function under the key and policy that `describe` derives from its arguments. A call rejects if the key omits one whose position is not in `ignore`. */
+  /** Caches a function under the key and policy that `describe` derives from its arguments. A call rejects if the key omits one, or a destructured property, whose position or name is not in `ignore`. */
   cached<A extends unknown[], V, This = unknown>(
     fn: (this: This, ...args: A) => V | PromiseLike<V>,
     describe: (this: This, ...args: A) => Policy<Cached<V>> & { key: Key },
-    options?: { ignore?: readonly (number | "this")[] },
+    options?: { ignore?: readonly (number | string)[] },
   ): CachedFunction<A, V, This>;
   /** Returns this object's counters. */
   stats(): Stats;
@@ -144,7 +144,7 @@ export interface Change<V = any> {
   version: number;
 }
 
-/** A write that the database has refused. */
+/** A write that the database has refused, or that cannot be decoded. The value of the latter is its bytes. */
 export interface DeadLetter<V = any> extends Change<V> {
   error: string;
   id: string;
@@ -187,3 +187,6 @@ export class CacheError extends Error {}
 export class CacheTimeout extends CacheError {}
 /** The server is not Larder, or has tags turned off. */
 export class TagsUnsupported extends CacheError {}
+
+/** Returns a text for a key that only equal values share. It takes arrays, plain objects, Set, Map, Date, URLSearchParams and more, and throws a `TypeError` for other classes. */
+export function keyOf(...values: unknown[]): string;

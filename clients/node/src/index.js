@@ -1,7 +1,8 @@
 "use strict";
+const { keyOf } = require("./arguments.js");
 const { Cache } = require("./cache.js");
 const { typedJson } = require("./codecs.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { WriteBehind } = require("./write-behind.js");
 
-module.exports = { Cache, CacheError, CacheTimeout, TagsUnsupported, WriteBehind, typedJson };
+module.exports = { Cache, CacheError, CacheTimeout, TagsUnsupported, WriteBehind, keyOf, typedJson };

@@ -53,6 +53,20 @@ function pairsOf(result) {
   throw new TypeError("a loader of several keys must return a Map from keys to values: convert an object with new Map(Object.entries(object))");
 }
 
+/** Leaves out the writes that the codec cannot read. @param {Parts["store"]} store @param {Map<string, Buffer | null> | undefined} pending */
+function decodeQueued(store, pending) {
+  const values = new Map();
+  for (const [name, data] of pending ?? []) {
+    try {
+      values.set(name, store.decode(data));
+    } catch (error) {
+      // The message may quote the value.
+      store.warn("A queued write cannot be decoded, so its key is loaded without it", error instanceof Error ? error.name : "Error");
+    }
+  }
+  return values;
+}
+
 /** A hook that has not awaited the loader, or has swallowed its error, must not leave an empty value behind. @param {Parts["settings"]["aroundRefresh"]} hook @param {() => Promise<void>} run */
 async function around(hook, run) {
   /** @type {Promise<void> | undefined} */
@@ -243,7 +257,9 @@ class Load {
     const isCutOff = this.#isDown() && (store.backlog.isCutOff || items.some(({ name }) => store.isFailing(name)));
     // The writes that wait in a write-behind queue are newer than the source. They are unknown if that cannot be read.
     const pending = !parts.pending ? new Map() : isCutOff ? undefined : await parts.pending(items.map(({ name }) => name));
-    const keys = items.filter(({ name }) => !pending?.has(name)).map(({ key }) => key);
+    const queued = decodeQueued(store, pending);
+    const isNewest = queued.size === pending?.size;
+    const keys = items.filter(({ name }) => !queued.has(name)).map(({ key }) => key);
     // Awaiting within the context extends it to query builders, which start their work in `then`.
     const load = async () => await call.loader(call.isBatch ? keys : keys[0], { addTags: (...more) => void tags.push(...more), signal: this.#controller.signal });
     /** @type {unknown} */
@@ -264,12 +280,12 @@ class Load {
     const isCacheable = store.acceptsTags(scoped);
     const stores = items.map(async ({ key, name, crowd, entry: old }) => {
       const { state, token, lease } = old;
-      const value = pending?.has(name) ? store.decode(pending.get(name)) : byName ? byName.get(name) : result;
+      const value = queued.has(name) ? queued.get(name) : byName ? byName.get(name) : result;
       const [data, times] = [store.encode(value), timesOf(call, value)];
       /** @type {Item["entry"]} */
       const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data), tags: allTags, freshUntil: times ? now() + times.ttl : -Infinity };
       // A load from before a failed invalidation still has its lease.
-      if (!pending || store.backlog.hasAnyTag(allTags)) {
+      if (!isNewest || store.backlog.hasAnyTag(allTags)) {
         call.outcomes?.set(name, "failed");
         await store.release(name, old);
       } else if (isCacheable && times) {

@@ -66,6 +66,9 @@ function rowsOf(reply) {
   });
 }
 
+/** The codec cannot read a queued write, which trying again does not fix. */
+class Undecodable extends Error {}
+
 /** Its methods reject with `CacheError` if the server fails. */
 class WriteQueue {
   /** @param {import("./store.js").Store} store @param {string} prefix */
@@ -121,7 +124,7 @@ class WriteQueue {
   /** @param {number} count */
   async deadLetters(count) {
     const [, , dead] = await this.#run("inspect", `${count}`);
-    return rowsOf(dead).map((row) => ({ ...this.change(row), error: `${row.fields.get("error")}`, id: row.id }));
+    return rowsOf(dead).map((row) => ({ ...this.change(row, true), error: `${row.fields.get("error")}`, id: row.id }));
   }
 
   /** @param {{id: string}[]} letters */
@@ -130,10 +133,16 @@ class WriteQueue {
   }
 
   /** @param {Row} row */
-  change({ id, text, fields }) {
+  change({ id, text, fields }, keepsBytes = false) {
     const key = `${fields.get("kind")}` === "int" && Number.isSafeInteger(Number(text)) ? Number(text) : text;
-    return { key, value: this.store.decode(fields.get("value") ?? null), version: parseInt(`${fields.get("version") ?? id}`, 10) };
+    let value = fields.get("value") ?? null;
+    try {
+      value = this.store.decode(value);
+    } catch (cause) {
+      if (!keepsBytes) throw new Undecodable(`the write cannot be decoded: ${cause}`, { cause });
+    }
+    return { key, value, version: parseInt(`${fields.get("version") ?? id}`, 10) };
   }
 }
 
-module.exports = { SCRIPTS, START, WriteQueue };
+module.exports = { SCRIPTS, START, Undecodable, WriteQueue };

@@ -6,7 +6,7 @@ const { randomUUID } = require("node:crypto");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { CacheError } = require("./errors.js");
 const { millis, now } = require("./waiting.js");
-const { START } = require("./write-queue.js");
+const { START, Undecodable } = require("./write-queue.js");
 
 /**
  * @import { Row, WriteQueue } from "./write-queue.js"
@@ -97,14 +97,14 @@ class Worker {
   async #attempt(batch) {
     const { store, prefix } = this.queue;
     const failure = await this.#save(batch);
-    if (!failure || this.plan.refused(failure.error)) {
+    if (!failure || failure.error instanceof Undecodable || this.plan.refused(failure.error)) {
       this.#failures = 0;
       if (failure && batch.length > 1) return false;
       // A reader that finds no pending write must find no older entry either. The deletion also reaches other regions.
       const names = batch.map(({ text }) => prefix + text);
       await store.delete(names).catch((cause) => Promise.reject(new CacheError(`saved keys were not invalidated: ${cause}`, { cause }))).finally(() => this.cache.forget(names));
       await this.queue.settle(batch, failure ? `${failure.error}`.slice(0, ERROR_LENGTH_MAX) || "refused" : "");
-      if (failure) store.warn("The database has refused a write, which is now a dead letter", failure.error);
+      if (failure) store.warn("A write was refused, and is now a dead letter", failure.error);
       return true;
     }
     store.warn("Queued writes were not saved, and are tried again", failure.error);

@@ -4,6 +4,7 @@ from ._api import AsyncCache, Cache, CachedFunction
 from ._codecs import Codec, TypedJson
 from ._options import CacheError, CacheTimeout, Options, TagsUnsupported
 from ._parts import add_tags
+from ._rows import Record, Row
 from ._write_behind import AsyncWriteBehind, WriteBehind
 from ._write_queue import Change, DeadLetter
 
@@ -18,6 +19,8 @@ __all__ = [
     "Codec",
     "DeadLetter",
     "Options",
+    "Record",
+    "Row",
     "TagsUnsupported",
     "TypedJson",
     "WriteBehind",

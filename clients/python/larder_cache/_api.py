@@ -139,7 +139,7 @@ class Cache:
 
         def decorate(function: Callable[P, V]) -> CachedFunction[P, V, None]:
             template = Template(function, key, tags, ignore)
-            template.claim(self._engine.runtime.client, self._engine.prefix)
+            template.claim(self._engine.runtime.client, self._engine.prefix, self._engine.names)
 
             @functools.wraps(function)
             def wrapper(*args: P.args, **kwargs: P.kwargs) -> V:
@@ -150,7 +150,7 @@ class Cache:
                 return self.get_or_load(name, lambda _: function(*args, **kwargs), ttl=ttl, stale=stale, tags=names)
 
             # The result stays a plain function, which frameworks can inspect.
-            vars(wrapper)["invalidate"] = lambda *args, **kwargs: self.invalidate(template.key_for(args, kwargs))
+            vars(wrapper)["invalidate"] = lambda *args, **kwargs: self.invalidate(*template.keys_for(args, kwargs))
             return cast(CachedFunction[P, V, None], wrapper)
 
         return decorate
@@ -283,7 +283,7 @@ class AsyncCache:
 
         def decorate(function: Callable[P, Awaitable[V]]) -> CachedFunction[P, Work[V], Work[None]]:
             template = Template(function, key, tags, ignore)
-            template.claim(self._engine.runtime.client, self._engine.prefix)
+            template.claim(self._engine.runtime.client, self._engine.prefix, self._engine.names)
 
             @functools.wraps(function)
             async def wrapper(*args: P.args, **kwargs: P.kwargs) -> V:
@@ -295,7 +295,7 @@ class AsyncCache:
                     name, lambda _: function(*args, **kwargs), ttl=ttl, stale=stale, tags=names
                 )
 
-            vars(wrapper)["invalidate"] = lambda *args, **kwargs: self.invalidate(template.key_for(args, kwargs))
+            vars(wrapper)["invalidate"] = lambda *args, **kwargs: self.invalidate(*template.keys_for(args, kwargs))
             return cast(CachedFunction[P, Work[V], Work[None]], wrapper)
 
         return decorate

@@ -4,16 +4,17 @@ A value that JSON keeps is plain JSON. In any other, `{"$larder": type, "value":
 the text follows a prefix that is no JSON. A reader that does not know the format therefore has a miss. codecs.js has the same format.
 """
 
-import dataclasses
+import copy
 import json
 import math
+import pickle
 from base64 import b64decode, b64encode
-from collections import OrderedDict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
-from functools import cached_property
 from ipaddress import (
     IPv4Address,
     IPv4Interface,
@@ -23,8 +24,11 @@ from ipaddress import (
     IPv6Network,
 )
 from typing import Any, Protocol
-from uuid import UUID
+from uuid import UUID, SafeUUID
 from zoneinfo import ZoneInfo
+
+from ._classes import CLASSES, Conversion, Shape, conversion_for, has_only_fields, is_model, read_table, write_table
+from ._rows import RECORD, ROW, classes_of, kind_of_row, read_record, read_row, write_record, write_row
 
 MARK = "$larder"
 MARKER_KEYS = {MARK, "value"}
@@ -34,9 +38,12 @@ INTEGER_MAX = 2**53 - 1
 EPOCH = datetime.fromtimestamp(0, UTC)
 # In the place of a zone's key: the name of a fixed offset follows, or a time without a zone is the second of that name on its day.
 NAMED, REPEATED = "=", "*"
-OTHERS = "$attributes"
-CLASSES = "dataclasses, enums, named tuples, and pydantic's models, URLs and secrets"
-Conversion = tuple[Callable[[Any], Any], Callable[[Any], Any]]
+# A list of models of one class, and a column of such a table whose values have one type.
+TABLE, COLUMN = "$table", "$column"
+SET_UUID_INT, SET_UUID_SAFETY = (vars(UUID)[it].__set__ for it in ("int", "is_safe"))
+UNKNOWN_SAFETY = SafeUUID.unknown
+ENCODER = json.JSONEncoder(separators=(",", ":"))
+DECODER = json.JSONDecoder()
 
 
 class Codec(Protocol):
@@ -92,6 +99,16 @@ def lossless(kind: Callable[[Any], Any]) -> Callable[[Any], Any]:
     return read
 
 
+def read_uuid(text: str) -> UUID:
+    """The constructor takes three times as long, because it accepts many forms."""
+    if len(text) != 36:
+        return UUID(text)
+    value = object.__new__(UUID)
+    SET_UUID_INT(value, int(text.replace("-", ""), 16))
+    SET_UUID_SAFETY(value, UNKNOWN_SAFETY)
+    return value
+
+
 def write_bytes(value: Any) -> str:
     return b64encode(bytes(value)).decode()
 
@@ -106,7 +123,7 @@ BUILT_IN: dict[type, Conversion] = {
     time: (write_time, time.fromisoformat),
     timedelta: (lambda it: [it.days, it.seconds, it.microseconds], lambda parts: timedelta(*parts)),
     Decimal: (str, Decimal),
-    UUID: (str, UUID),
+    UUID: (str, read_uuid),
     float: (json.dumps, float),
     int: (str, int),
     bytes: (write_bytes, b64decode),
@@ -134,52 +151,64 @@ FROM_NODE: dict[str, Callable[[Any], Any]] = {
     "bigint": int,
     "number": float,
 }
+FACTORIES: dict[str, Any] = {it.__name__: it for it in (list, set, dict, int, float, str)}
+# The names of these begin with a sign that no class of the application has.
+FURTHER: dict[str, Conversion] = {
+    ROW: (write_row, read_row),
+    RECORD: (write_record, read_record),
+    "$Counter": (dict, Counter),
+    "$defaultdict": (
+        lambda it: [it.default_factory.__name__, dict(it)],
+        lambda parts: defaultdict(FACTORIES[parts[0]], parts[1]),
+    ),
+}
+# What an object of a subclass is as its built-in type. The subclass's own methods may give something else.
+AS_BUILT_IN: dict[type, Callable[[Any], Any]] = {
+    str: str.__str__,
+    int: int.__int__,
+    float: float.__float__,
+    datetime: lambda it: datetime.combine(datetime.date(it), datetime.timetz(it)),
+    date: lambda it: date(it.year, it.month, it.day),
+    time: lambda it: time(it.hour, it.minute, it.second, it.microsecond, it.tzinfo, fold=it.fold),
+    timedelta: lambda it: timedelta.__add__(timedelta(), it),
+    UUID: lambda it: UUID(int=it.int),
+    **{kind: kind for kind in (Decimal, bytes, bytearray, list, tuple, set, frozenset, dict, OrderedDict)},
+}
 
 
-def is_derived(kind: type, name: str) -> bool:
-    return name == "__orig_class__" or isinstance(getattr(kind, name, None), cached_property)
+def built_in_base(kind: type) -> type | None:
+    """Returns the type as which a class is stored. An enum would lose its name, and query parameters their repeated values."""
+    if ("sqlalchemy", "RowMapping") in classes_of(kind):
+        return dict
+    if issubclass(kind, Enum) or hasattr(kind, "getlist") or hasattr(kind, "__missing__"):
+        return None
+    return next((it for it in kind.__mro__ if it in AS_BUILT_IN), None)
 
 
-def conversion_for(kind: Any) -> Conversion:
-    """Objects are restored without their validators and `__post_init__`, which could change a value for a second time."""
-    if issubclass(kind, Enum):
-        return (lambda it: it.value), kind
-    if issubclass(kind, tuple) and hasattr(kind, "_fields"):
-        return (lambda it: it._asdict()), (lambda fields: kind(**fields))
-    if hasattr(kind, "get_secret_value"):
-        return (lambda it: it.get_secret_value()), kind
-    if hasattr(kind, "unicode_string"):  # pydantic's URLs
-        return str, kind
-    is_model = hasattr(kind, "model_fields")
-    if not is_model and not hasattr(kind, "__dataclass_fields__"):
-        raise TypeError(f"TypedJson takes {CLASSES}, not {kind.__name__}")
-    names = list(kind.model_fields) if is_model else [field.name for field in dataclasses.fields(kind)]
+def further_name(value: Any) -> str | None:
+    kind = type(value)
+    if kind is Counter or kind is defaultdict and value.default_factory in FACTORIES.values():
+        return f"${kind.__name__}"
+    return kind_of_row(kind)
 
-    def write(value: Any) -> dict[str, Any]:
-        fields = {name: getattr(value, name) for name in names}
-        if is_model:
-            return {**value.__getstate__(), "__dict__": fields}
-        # `__post_init__` may have set attributes that are no fields.
-        others = {
-            name: it
-            for name, it in getattr(value, "__dict__", {}).items()
-            if name not in fields and not is_derived(kind, name)
-        }
-        return {**fields, OTHERS: others} if others else fields
 
-    def read(state: dict[str, Any]) -> Any:
-        others = state.pop(OTHERS, {})
-        if set(state["__dict__"] if is_model else state) != set(names):
-            raise ValueError(f"the fields of {kind.__name__} have changed")
-        value = object.__new__(kind)
-        if is_model:
-            value.__setstate__(state)
-        else:
-            for name, it in (state | others).items():
-                object.__setattr__(value, name, it)
-        return value
+def is_plain(value: Any) -> bool:
+    """Whether JSON keeps a value. Finding that out is much faster than making a marked copy."""
+    kind = type(value)
+    if kind is dict:
+        for key, item in value.items():
+            if type(key) is not str or type(item) is not str and not is_plain(item):
+                return False
+        return MARK not in value
+    if kind is list:
+        return all(map(is_plain, value))
+    if kind is int:
+        return bool(-INTEGER_MAX <= value <= INTEGER_MAX)
+    return kind is str or kind is bool or value is None or kind is float and math.isfinite(value)
 
-    return write, read
+
+def marker(name: str, content: Any) -> dict[str, Any]:
+    return {MARK: name, "value": content}
 
 
 class TypedJson:
@@ -189,50 +218,97 @@ class TypedJson:
     """
 
     def __init__(self, *classes: type) -> None:
-        self._conversions = BUILT_IN | {kind: conversion_for(kind) for kind in classes}
+        self._configure(classes, adapts=False)
+        self._adapting: TypedJson | None = None
+
+    def _configure(self, classes: tuple[type, ...], adapts: bool) -> None:
+        self._classes, self._conversions = classes, dict(BUILT_IN)
+        for kind in classes:
+            if conversion := conversion_for(kind, adapts):
+                self._conversions[kind] = conversion
+            elif kind not in BUILT_IN and not built_in_base(kind) and not kind_of_row(kind):
+                raise TypeError(f"TypedJson takes {CLASSES}, not {kind.__name__}")
         readers = {kind.__name__: read for kind, (_, read) in self._conversions.items()}
         if len(readers) < len(self._conversions):
             raise ValueError("the classes of a TypedJson need different names")
-        self._readers = FROM_NODE | readers
+        self._shapes = {kind.__name__: Shape(kind, adapts) for kind in classes if is_model(kind)}
+        self._readers = FROM_NODE | readers | {name: read for name, (_, read) in FURTHER.items()}
+        self._readers[TABLE] = lambda parts: read_table(self._shapes[parts[0]], *parts[1:])
+        self._readers[COLUMN] = lambda parts: list(map(self._readers[parts[0]], parts[1]))
         self._decoder = json.JSONDecoder(object_hook=self._restore)
 
+    def adapting(self) -> "TypedJson":
+        """Returns a codec that also reads the objects of a class that has since gained fields with defaults, or has lost fields."""
+        if not self._adapting:
+            twin = copy.copy(self)
+            twin._configure(self._classes, adapts=True)
+            self._adapting = twin
+        return self._adapting
+
     def dumps(self, value: Any) -> bytes:
-        types: set[type] = set()
-        data = json.dumps(self._mark(value, types), separators=(",", ":")).encode()
-        return TYPED + data if types else data
+        if is_plain(value):
+            return ENCODER.encode(value).encode()
+        marked = self._mark(value)
+        data = ENCODER.encode(marked).encode()
+        # Subclasses of JSON's own types need no markers.
+        return TYPED + data if has_marker(marked) else data
 
     def loads(self, data: bytes) -> Any:
         # This codec has also stored markers without the prefix.
         return self._decoder.decode(data.removeprefix(TYPED).decode())
 
-    def _mark(self, value: Any, types: set[type]) -> Any:
+    def _mark(self, value: Any) -> Any:
         kind = type(value)
-        if (
-            kind is str
-            or kind is bool
-            or value is None
-            or kind is int
-            and abs(value) <= INTEGER_MAX
-            or kind is float
-            and math.isfinite(value)
-        ):
-            return value
         if kind is list:
-            return [self._mark(item, types) for item in value]
-        if kind is dict and all(type(key) is str for key in value) and value.keys() != MARKER_KEYS:
-            return {key: self._mark(item, types) for key, item in value.items()}
-        if kind not in self._conversions:
-            raise TypeError(
-                f"cannot store a {kind.__name__} so that it comes back unchanged: convert it to a built-in type such as dict or str. "
-                f"Or give the cache codec=TypedJson({kind.__name__}), which takes {CLASSES}, or codec=pickle"
-            )
-        types.add(kind)
-        return {MARK: kind.__name__, "value": self._mark(self._conversions[kind][0](value), types)}
+            return self._mark_list(value)
+        if kind is dict:
+            if all(type(key) is str for key in value) and value.keys() != MARKER_KEYS:
+                return {key: self._mark(item) for key, item in value.items()}
+        elif is_plain(value):
+            return value
+        if conversion := self._conversions.get(kind):
+            return marker(kind.__name__, self._mark(conversion[0](value)))
+        if name := further_name(value):
+            return marker(name, self._mark(FURTHER[name][0](value)))
+        # A public attribute is data that would be lost.
+        has_more = any(not name.startswith("_") for name in getattr(value, "__dict__", ()))
+        if has_more or conversion_for(kind) or not (base := built_in_base(kind)):
+            raise self._refusal(value)
+        return self._mark(AS_BUILT_IN[base](value))
+
+    def _mark_list(self, items: list[Any], is_column: bool = False) -> Any:
+        """Models are stored by column, so that a hit neither reads nor parses the names of their fields and types for each."""
+        kind = type(items[0]) if len(items) > 1 else None
+        if kind and kind in self._conversions and all(type(it) is kind for it in items):
+            if is_model(kind) and has_only_fields(items):
+                names, masks, columns = write_table(items)
+                marked = [self._mark_list(it, is_column=True) for it in columns]
+                return marker(TABLE, [kind.__name__, names, self._mark(masks), marked])
+            if is_column and kind not in (int, float, dict):
+                return marker(COLUMN, [kind.__name__, self._mark(list(map(self._conversions[kind][0], items)))])
+        return [self._mark(item) for item in items]
 
     def _restore(self, fields: dict[str, Any]) -> Any:
-        return (
-            self._readers[fields[MARK]](fields["value"]) if MARK in fields and fields.keys() == MARKER_KEYS else fields
-        )
+        if MARK in fields and fields.keys() == MARKER_KEYS:
+            return self._readers[fields[MARK]](fields["value"])
+        return fields
+
+    def _refusal(self, value: Any) -> TypeError:
+        """Names only the cures that work for this value."""
+        kind = type(value)
+        cures = ["convert it to a built-in type such as dict or str"]
+        if conversion_for(kind):
+            cures.append(f"give the cache codec=TypedJson({', '.join(it.__name__ for it in (*self._classes, kind))})")
+        with suppress(Exception):
+            pickle.loads(pickle.dumps(value))
+            cures.append("give the cache codec=pickle")
+        return TypeError(f"cannot store a {kind.__name__} so that it comes back unchanged: {', or '.join(cures)}")
+
+
+def has_marker(marked: Any) -> bool:
+    if type(marked) is dict:
+        return marked.keys() == MARKER_KEYS or any(map(has_marker, marked.values()))
+    return type(marked) is list and any(map(has_marker, marked))
 
 
 class DefaultCodec(TypedJson):
@@ -240,7 +316,9 @@ class DefaultCodec(TypedJson):
         if data.startswith(TYPED):
             return super().loads(data)
         text = data.decode()
-        return json.loads(text, object_hook=refuse_marker) if "$" in text and MARK in text else json.loads(text)
+        if "$" in text and MARK in text:
+            return json.loads(text, object_hook=refuse_marker)
+        return DECODER.decode(text)
 
 
 def refuse_marker(fields: dict[str, Any]) -> dict[str, Any]:

@@ -9,6 +9,7 @@ from uuid import UUID
 from ._connections import is_in_memory
 from ._crowd import Crowd
 from ._local import Local
+from ._names import Names
 from ._options import CacheError
 from ._outage import Outage
 from ._parts import Parts, bequeath, builders
@@ -25,6 +26,7 @@ class Core:
         """The loads of `limited_with` and of this cache count together for `max_loads`."""
         self.store, self.runtime, self.settings = store, store.runtime, store.settings
         self.prefix, self.scope, self.limited_with = prefix, store.settings.tag_scope or "", limited_with
+        self.names = Names(self.runtime.client, prefix)
         self.is_closed = False
         self.pending: Pending | None = None
         self.reset()
@@ -46,7 +48,12 @@ class Core:
     def name(self, key: Key) -> str:
         if not isinstance(key, (str, int, UUID)):
             raise TypeError(f"a key must be a string, an integer or a UUID, not {type(key).__name__}")
-        return f"{self.prefix}{key}"
+        name = f"{self.prefix}{key}"
+        if self.names.inner and (other := self.names.other_cache(name)):
+            raise ValueError(
+                f"a key of the cache {self.prefix[:-1]!r} falls under the cache {other!r}: use that cache, or rename one of the two"
+            )
+        return name
 
     def scoped(self, tags: Iterable[str]) -> list[str]:
         return scoped_tags(self.scope, tags)
@@ -89,7 +96,13 @@ class Core:
         pending: dict[str, bytes | None] | None = {}
         if self.pending:
             pending = None if is_down else await self.pending(list(keys))
-        values = {name: self.store.decode(data) for name, data in (pending or {}).items()}
+        values, is_newest = {}, pending is not None
+        for name, data in (pending or {}).items():
+            try:
+                values[name] = self.store.decode_queued(data)
+            except Exception as error:  # noqa: BLE001 - a codec may raise anything
+                self.store.warn("A queued write cannot be decoded, so its key is loaded without it", error)
+                is_newest = False
         if wanted := {name: key for name, key in keys.items() if name not in values}:
             began = now()
             try:
@@ -106,4 +119,4 @@ class Core:
                 {self.name(key): value for key, value in result.items()} if is_batch else dict.fromkeys(wanted, result)
             )
             values |= {name: found.get(name) for name in wanted}
-        return values, pending is not None
+        return values, is_newest

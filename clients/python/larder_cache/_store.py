@@ -8,6 +8,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Any, Literal
 
+from ._codecs import TypedJson
 from ._connections import ask_patiently, is_in_memory
 from ._lifetime import Lifetime, Times
 from ._options import CacheError, Settings, TagsUnsupported
@@ -334,6 +335,11 @@ class Store(Requests):
 
     def decode(self, data: bytes | None) -> Any:
         return None if data is None else self.settings.codec.loads(data)
+
+    def decode_queued(self, data: bytes | None) -> Any:
+        """An entry of a class that has changed is loaded again, but a queue has the only copy of its writes."""
+        codec = self.settings.codec
+        return None if data is None else (codec.adapting() if isinstance(codec, TypedJson) else codec).loads(data)
 
     def hit(self, sent: float, data: Any, token: bytes | None, state: bytes | None = None) -> Entry | None:
         """`data` and `state` are parts of a reply of CACHE.GET. A plain value has no state."""

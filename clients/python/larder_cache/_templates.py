@@ -5,6 +5,7 @@ import logging
 import re
 from collections.abc import Callable, Sequence
 from datetime import date
+from decimal import Decimal
 from enum import Enum
 from numbers import Number
 from string import Formatter
@@ -12,11 +13,16 @@ from typing import Any
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
+from ._arguments import DIGEST, digest
+from ._names import Names
+
 Scalar = str | Number | UUID | date | Enum | None
 OWNERS_MAX = 10_000
 UNCACHED = "Some calls with the key %r are not cached, because %s"
 RUNS_ON = "an argument contains the text that follows it. Put that argument last, or use another separator."
 LOOKS_LIKE_NONE = "the string 'None' would share its key with None."
+LOOKS_LIKE_DIGEST = "a string has the form in which a key contains a list or a mapping."
+IN_OTHER_CACHE = "their key falls under another cache of this process."
 OVERLAPS = "their key could also be that of another function. Begin each function's key with a text of its own."
 SUBCLASS = "objects of different subclasses could share it. Add {self.__class__.__name__} to the key, or pass ignore=['self.__class__'] if they may."
 log = logging.getLogger("larder_cache")
@@ -29,13 +35,23 @@ Owners = dict[Shape, tuple[str, object]]
 
 class KeyFormatter(Formatter):
     def format_field(self, value: Any, format_spec: str) -> str:
-        # The text of other objects may be an address or a title, which different objects share.
+        if isinstance(value, Scalar):
+            return format(value, format_spec)
+        if format_spec:
+            raise TypeError(f"a key takes no format for a {type(value).__name__}: remove ':{format_spec}'")
+        return digest(value)
+
+
+class TagFormatter(Formatter):
+    def format_field(self, value: Any, format_spec: str) -> str:
+        # Nobody could name a digest to invalidate it.
         if not isinstance(value, Scalar):
-            raise TypeError(f"a key cannot contain a {type(value).__name__}: name one of its fields, as in {{user.id}}")
+            raise TypeError(f"a tag cannot contain a {type(value).__name__}: name one of its fields, or call add_tags")
         return format(value, format_spec)
 
 
 FORMATTER = KeyFormatter()
+TAG_FORMATTER = TagFormatter()
 
 
 class Captured:
@@ -89,6 +105,13 @@ def fits(name: str, shape: Shape) -> bool:
     return name.endswith(shape[-1], at)
 
 
+def runs_on(value: object, text: str) -> bool:
+    """Whether the text that follows an argument in a key could also be found within it. The sign of a number is no separator."""
+    if isinstance(value, float | Decimal):
+        value = str(value).removeprefix("-")
+    return isinstance(value, str) and (value + text).find(text) < len(value)
+
+
 def rank(shape: Shape) -> tuple[int, bool]:
     """A key that fits several templates belongs to the one with the most fixed text, and to none in a tie."""
     return sum(map(len, shape)), len(shape) == 1
@@ -121,17 +144,21 @@ class Template:
         named, parameters = {re.split(r"[.\[]", it)[0] for it in self.fields}, self.signature.parameters
         if unknown := sorted(named - parameters.keys()):
             raise TypeError(f"the key {self.key!r} names {unknown}, which {self.name} does not take")
-        # The fields of a key cannot cover any number of arguments.
-        named -= {name for name, it in parameters.items() if it.kind in (it.VAR_POSITIONAL, it.VAR_KEYWORD)}
+        # A field such as {args[0]} cannot cover any number of arguments.
+        variadic = {name for name, it in parameters.items() if it.kind in (it.VAR_POSITIONAL, it.VAR_KEYWORD)}
+        named -= variadic.difference(self.fields)
         if omitted := [name for name in parameters if name not in named and name not in self.ignore]:
+            first = omitted[0]
+            example = f"{{{first}}}" if first in variadic else f"{{{first}}} or {{{first}.id}}"
             raise TypeError(
                 f"the key {self.key!r} omits {omitted} of {self.name}, so a call could get the result of another. Name each in the key, "
-                f"as in {{{omitted[0]}}} or {{{omitted[0]}.id}}. If the result does not depend on them, pass ignore={[*self.ignore, *omitted]}"
+                f"as in {example}. If the result does not depend on them, pass ignore={[*self.ignore, *omitted]}"
             )
         if "" in self.texts[1:-1]:
             raise ValueError(f"the key {self.key!r} needs a separator between its fields, such as a colon")
 
-    def claim(self, client: Any, prefix: str) -> None:
+    def claim(self, client: Any, prefix: str, names: Names) -> None:
+        self.names = names
         known, own = owners.setdefault(client, {}), (self.name, identity(self.function, self.ignore))
         if len(known) >= OWNERS_MAX:
             known.clear()
@@ -147,7 +174,8 @@ class Template:
         """Returns the key and the tags. The key is None if another call could have it too."""
         bound = self.signature.bind(*args, **kwargs)
         bound.apply_defaults()
-        key, *tags = [FORMATTER.vformat(template, (), bound.arguments) for template in (self.key, *self.tags)]
+        key = FORMATTER.vformat(self.key, (), bound.arguments)
+        tags = [TAG_FORMATTER.vformat(it, (), bound.arguments) for it in self.tags]
         if not (reason := self.ambiguity(key, bound.arguments)):
             return key, tags
         if reason not in self.warned:
@@ -159,23 +187,29 @@ class Template:
         if self.owner and arguments["self"].__class__.__qualname__ != self.owner:
             return SUBCLASS
         values = [FORMATTER.get_field(field, (), arguments)[0] for field in self.fields]
-        if any(
-            isinstance(value, str) and (value + text).find(text) < len(value)
-            for value, text in zip(values[:-1], self.texts[1:])
-        ):
+        if any(map(runs_on, values[:-1], self.texts[1:])):
             return RUNS_ON
         if any(isinstance(value, str) and value == "None" for value in values):
             return LOOKS_LIKE_NONE
+        if any(isinstance(value, str) and DIGEST.fullmatch(value) for value in values):
+            return LOOKS_LIKE_DIGEST
+        if self.is_in_other_cache(key):
+            return IN_OTHER_CACHE
         if self.rivals[1] != len(self.known):
             shapes, start = list(self.known), self.shape[0]
             related = [it for it in shapes if it != self.shape and (it[0].startswith(start) or start.startswith(it[0]))]
             self.rivals = [it for it in related if rank(it) >= rank(self.shape)], len(shapes)
         return OVERLAPS if any(fits(self.prefix + key, it) for it in self.rivals[0]) else None
 
-    def key_for(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
+    def is_in_other_cache(self, key: str) -> bool:
+        return bool(self.names.inner and self.names.other_cache(self.prefix + key))
+
+    def keys_for(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
+        """Returns the key to invalidate, unless that is another cache's."""
         bound = self.signature.bind_partial(*args, **kwargs)
         bound.apply_defaults()
         try:
-            return FORMATTER.vformat(self.key, (), bound.arguments)
+            key = FORMATTER.vformat(self.key, (), bound.arguments)
         except KeyError as error:
             raise TypeError(f"the key {self.key!r} needs the argument {error}: pass it by name") from None
+        return [] if self.is_in_other_cache(key) else [key]

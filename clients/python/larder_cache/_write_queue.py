@@ -69,10 +69,14 @@ class Change:
 
 @dataclass(frozen=True)
 class DeadLetter(Change):
-    """A write that the database has refused."""
+    """A write that the database has refused, or that cannot be decoded. The value of the latter is its bytes."""
 
     error: str
     id: str
+
+
+class Undecodable(Exception):
+    """The codec cannot read a queued write, which trying again does not fix."""
 
 
 class Record(NamedTuple):
@@ -138,18 +142,20 @@ class WriteQueue:
 
     async def dead_letters(self, count: int) -> list[DeadLetter]:
         return [
-            DeadLetter(**vars(self.change(it)), error=it.fields[b"error"].decode(), id=it.id)
+            DeadLetter(**vars(self.change(it, keeps_bytes=True)), error=it.fields[b"error"].decode(), id=it.id)
             for it in records((await self.run(INSPECT, count))[2])
         ]
 
     async def discard(self, letters: Sequence[DeadLetter]) -> None:
         await self.run(DISCARD, *(it.id for it in letters))
 
-    def change(self, record: Record) -> Change:
+    def change(self, record: Record, keeps_bytes: bool = False) -> Change:
         fields = record.fields
         version = fields[b"version"].decode() if b"version" in fields else record.id
-        return Change(
-            KINDS.get(fields[b"kind"], str)(record.text),
-            self.store.decode(fields.get(b"value")),
-            int(version.partition("-")[0]),
-        )
+        value = fields.get(b"value")
+        try:
+            value = self.store.decode_queued(value)
+        except Exception as error:
+            if not keeps_bytes:
+                raise Undecodable(f"{type(error).__name__}: {error}") from error
+        return Change(KINDS.get(fields[b"kind"], str)(record.text), value, int(version.partition("-")[0]))

@@ -15,7 +15,7 @@ from ._engine import Engine
 from ._frameworks import as_request
 from ._options import CacheError
 from ._runtime import Tasks, now
-from ._write_queue import START, Change, Record, WriteQueue
+from ._write_queue import START, Change, Record, Undecodable, WriteQueue
 
 PAUSE_MIN = 0.05
 PAUSE_MAX = 1
@@ -92,7 +92,7 @@ class Worker:
     async def attempt(self, batch: list[Record], is_request: bool) -> bool:
         """Returns False if the batch must be split."""
         error, store = await self.save(batch, is_request), self.engine.store
-        if error is None or isinstance(error, self.plan.refused):
+        if error is None or isinstance(error, (Undecodable, self.plan.refused)):
             self.failures = 0
             if error and len(batch) > 1:
                 return False
@@ -106,7 +106,7 @@ class Worker:
                 self.engine.forget(KEYS, names)
             await self.queue.settle(batch, f"{type(error).__name__}: {error}"[:ERROR_LENGTH_MAX] if error else "")
             if error:
-                store.warn("The database has refused a write, which is now a dead letter", error)
+                store.warn("A write was refused, and is now a dead letter", error)
             return True
         store.warn("Queued writes were not saved, and are tried again", error)
         earlier = self.retries.get(batch[0].id)
