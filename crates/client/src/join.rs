@@ -25,6 +25,20 @@ pub(crate) async fn join_all<F: Future>(futures: impl IntoIterator<Item = F>) ->
     running.into_iter().filter_map(Result::err).collect()
 }
 
+/// Gives the result of the future that ends first, and prefers that of `first`.
+pub(crate) async fn either<T>(
+    first: impl Future<Output = T>,
+    second: impl Future<Output = T>,
+) -> T {
+    let mut first = pin!(first);
+    let mut second = pin!(second);
+    poll_fn(|cx| match first.as_mut().poll(cx) {
+        Poll::Pending => second.as_mut().poll(cx),
+        ready => ready,
+    })
+    .await
+}
+
 /// Runs `work`, and `background` beside it for as long as that takes.
 pub(crate) async fn beside<F: Future>(
     work: F,

@@ -21,7 +21,7 @@ use super::parts::Inherited;
 use super::policy::Policy;
 use super::reading::{Lease, Seen};
 use super::storing::{Encoded, panicked};
-use super::waiting::{Outer, Permit, Wait};
+use super::waiting::{Outer, Wait};
 use super::{Cache, CacheError, Cached, Loaded};
 
 /// Reads that are on their way together.
@@ -59,7 +59,7 @@ struct Batch<'k, K, V> {
 }
 
 /// The right of a batch to load keys whose leases others hold.
-type Turn<V> = (Vec<Flight<V>>, Option<Permit>);
+type Turn<V> = Vec<Flight<V>>;
 
 impl<V: Cached> Cache<V> {
     /// The values of several keys in their order. `load` gets those that are not cached, all at once, and returns a
@@ -133,7 +133,8 @@ impl<V: Cached> Cache<V> {
                 if unused.leases.len() < missing.len() {
                     shared.counters.fallbacks.add(1);
                 }
-                let (_flights, permit) = turn.unwrap_or_default();
+                let is_unleased = leases.is_empty();
+                let permit = if is_unleased { batch.start.permit(shared).await } else { None };
                 let keys = missing.iter().map(|it| it.whole.clone()).collect();
                 let outer = batch.start.load_of(shared, keys, permit);
                 let work = self.load_many(&mut batch, &missing, policy, outer, &load);
@@ -158,20 +159,18 @@ impl<V: Cached> Cache<V> {
         policy: &Policy,
     ) -> Option<Turn<V>> {
         let (shared, began) = (&*self.shared, batch.start.began);
-        let (mut flights, mut is_alone) = (Vec::new(), false);
+        let mut flights = Vec::new();
         for key in missing {
             let Some(wait) = batch.waits.get(&key.at) else { continue };
             if key.is_contended {
                 wait.warn_if_long(shared);
-                is_alone |= wait.alone_at(false) <= Instant::now();
             }
             if wait.gives_up() {
                 flights.extend(shared.flights.crowd(&key.whole).lead(Some(began)));
             }
         }
-        flights.iter().for_each(|flight| flight.begin_load(policy.wait_limit(), true));
-        let permit = if is_alone && flights.is_empty() { batch.start.permit(shared) } else { None };
-        (!flights.is_empty() || permit.is_some()).then_some((flights, permit))
+        flights.iter().for_each(|flight| flight.begin_shared_load(policy, true));
+        (!flights.is_empty()).then_some(flights)
     }
 
     /// Takes over the values that may be served, and returns the other places.

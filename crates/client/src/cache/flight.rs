@@ -2,11 +2,12 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::policy::Policy;
 use super::{CacheError, Fetched};
 
 /// What a load came to.
@@ -47,12 +48,16 @@ pub(super) struct State<V> {
     next_id: u64,
 }
 
+#[derive(Default)]
 struct Running {
     id: u64,
     /// Other callers start no flight until then. `None` means until this one ends.
     exclusive_until: Option<Instant>,
-    /// The start of a load that replaces an awaited one. It is the last shared load of the callers from before.
-    second_since: Option<Instant>,
+    /// The start of its loader. The value is valid for the callers from before, even without a lease.
+    began: Option<Instant>,
+    has_lost_lease: bool,
+    /// The loader runs beside a slow one.
+    is_further: bool,
 }
 
 /// The right and duty to get a value for the crowd. Dropping it lets another waiter take over.
@@ -94,6 +99,11 @@ impl<V> State<V> {
         outcomes.find(|it| it.as_of >= began).map(|it| it.result.clone())
     }
 
+    /// The value for a call that is running a load of its own, to which the error of another load means nothing.
+    pub(super) fn value_for(&self, began: Instant) -> Option<Result<Fetched<V>, CacheError>> {
+        self.value.as_ref().filter(|it| it.as_of >= began).map(|it| it.result.clone())
+    }
+
     /// When the next running load becomes overdue.
     pub(super) fn next_overdue(&self, now: Instant) -> Option<Instant> {
         self.running.iter().filter_map(|it| it.exclusive_until).filter(|at| *at > now).min()
@@ -106,13 +116,13 @@ impl<V> Crowd<V> {
         let (now, mut id) = (Instant::now(), None);
         let serves = |it: &Running| {
             it.exclusive_until.is_none_or(|until| now < until)
-                || it.second_since.is_some() && it.second_since >= began
+                && (!it.has_lost_lease || began.is_some() && it.began >= began)
         };
         self.state.send_if_modified(|state| {
             if !state.running.iter().any(serves) {
                 state.next_id += 1;
                 let id = *id.insert(state.next_id);
-                state.running.push(Running { id, exclusive_until: None, second_since: None });
+                state.running.push(Running { id, ..Running::default() });
             }
             false
         });
@@ -134,19 +144,35 @@ impl<V> Crowd<V> {
 }
 
 impl<V> Flight<V> {
-    /// Notes that the loader starts now, and is overdue after `max_wait`.
-    pub(super) fn begin_load(&self, max_wait: Duration, is_second: bool) {
+    /// Notes that the loader starts now, under a lease of its own.
+    pub(super) fn begin_own_load(&self, policy: &Policy) {
+        self.begin(policy, 0);
+    }
+
+    /// The same without such a lease. It is a further load if its caller `has_given_up` on another, or if one is running here.
+    pub(super) fn begin_shared_load(&self, policy: &Policy, has_given_up: bool) {
+        let further = {
+            let state = self.crowd.state.borrow();
+            let others = state.running.iter().filter(|it| it.began.is_some() && !it.has_lost_lease);
+            let is_further = has_given_up || others.clone().next().is_some();
+            others.filter(|it| it.is_further).count() + usize::from(is_further)
+        };
+        self.begin(policy, further);
+    }
+
+    fn begin(&self, policy: &Policy, further: usize) {
         let now = Instant::now();
         self.change(|it| {
-            it.exclusive_until = Some(now + max_wait);
-            it.second_since = is_second.then_some(now);
+            it.exclusive_until = Some(now + policy.pause_after(further));
+            it.began = Some(now);
+            it.is_further = further > 0;
         });
     }
 
     /// Lets the callers go on that need a load with a valid lease.
     pub(super) fn lose_lease(&self) {
         self.crowd.note_voided();
-        self.change(|it| it.exclusive_until = Some(Instant::now()));
+        self.change(|it| it.has_lost_lease = true);
     }
 
     fn change(&self, change: impl Fn(&mut Running)) {

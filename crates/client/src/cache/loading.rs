@@ -5,15 +5,15 @@ use std::error::Error as StdError;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
-use crate::join::beside;
+use crate::join::{beside, either};
 
 use super::change::Changed;
 use super::entry::{TagStamp, millis};
-use super::flight::{Crowd, Flight, Outcome};
+use super::flight::{Crowd, Flight, Outcome, State};
 use super::lease::{FAILED_PAUSE, Held, Holder};
 use super::parts::Inherited;
 use super::policy::Policy;
@@ -171,9 +171,12 @@ impl<V: Cached> Cache<V> {
                 return result;
             }
             let (caller, result) = oneshot::channel();
+            let was_waiter = own.has_waited || own.seen.holder.is_some();
+            let arrivals = was_waiter.then(|| own.crowd.state.subscribe());
             tokio::spawn(own.run(Some(caller), load));
             let ended = |_| Err(CacheError::Panicked("the task that loads has ended".into()));
-            return result.await.unwrap_or_else(ended);
+            let loaded = async { result.await.unwrap_or_else(ended) };
+            return either(loaded, first_value(arrivals, began)).await;
         };
         if found.source == Source::Stale { &counters.stale_hits } else { &counters.hits }.add(1);
         let is_overdue = |it: Holder| it.age >= policy.wait_limit();
@@ -189,6 +192,21 @@ impl<V: Cached> Cache<V> {
         }
         Ok(found)
     }
+}
+
+/// A waiter that has started a load of its own still takes the first value that arrives. Without `arrivals`, this never ends.
+async fn first_value<V>(
+    arrivals: Option<watch::Receiver<State<V>>>,
+    began: Instant,
+) -> Result<Fetched<V>, CacheError> {
+    if let Some(mut arrivals) = arrivals {
+        while arrivals.changed().await.is_ok() {
+            if let Some(value) = arrivals.borrow().value_for(began) {
+                return value;
+            }
+        }
+    }
+    std::future::pending().await
 }
 
 impl<V> Seen<V> {
@@ -213,7 +231,7 @@ struct Load<V> {
     wait: Wait,
     has_waited: bool,
     crowd: Arc<Crowd<V>>,
-    /// Without it, the caller loads for itself.
+    /// A call within a load of the same key has none.
     flight: Option<Flight<V>>,
     permit: Option<Permit>,
 }
@@ -276,18 +294,13 @@ impl<V: Cached> Load<V> {
                 state.next_overdue(now)
             };
             self.flight = self.crowd.lead(Some(began));
-            let is_crowded = self.crowd.state.receiver_count() > shared.max_fallback_loads;
-            let mut alone_at = self.wait.alone_at(is_crowded);
-            if self.flight.is_none() && alone_at <= now {
-                (self.permit, alone_at) = (self.wait.permit(&shared), now + POLL_MAX);
-            }
-            if self.flight.is_some() || self.permit.is_some() {
+            if self.flight.is_some() {
                 // The load that has made room may have left a result.
                 return changes.borrow().result_for(began);
             }
             self.note_wait();
-            let next = overdue_at.map_or(alone_at, |at| at.min(alone_at));
-            let _ = timeout(next - now, changes.changed()).await;
+            let pause = overdue_at.map_or(self.policy.timeout, |at| at - now);
+            let _ = timeout(pause, changes.changed()).await;
         }
     }
 
@@ -317,6 +330,10 @@ impl<V: Cached> Load<V> {
                 self.cache.shared.store.holding(&[lease], self.load_and_store(lease, load)).await
             }
             Right::None => {
+                let permit = timeout(self.policy.timeout, self.wait.permit(&self.cache.shared));
+                // By then the caller has had its own timeout.
+                let Ok(permit) = permit.await else { return };
+                self.permit = permit;
                 sleep(GATHER).await;
                 self.begin(true);
                 let started = Instant::now();
@@ -344,8 +361,12 @@ impl<V: Cached> Load<V> {
         if is_fallback {
             self.cache.shared.counters.fallbacks.add(1);
         }
-        if let Some(flight) = &self.flight {
-            flight.begin_load(self.policy.wait_limit(), self.wait.gives_up());
+        match &self.flight {
+            Some(flight) if is_fallback => {
+                flight.begin_shared_load(&self.policy, self.wait.gives_up());
+            }
+            Some(flight) => flight.begin_own_load(&self.policy),
+            None => {}
         }
     }
 

@@ -88,7 +88,6 @@ struct Shared<V> {
     encoding: Encoding<V>,
     store: Store,
     flights: Arc<Flights<V>>,
-    max_fallback_loads: usize,
     fallback_loads: Arc<Semaphore>,
     warned_of_wait: AtomicBool,
     near: Near<V>,
@@ -129,7 +128,7 @@ impl<V: Cached> CacheOptions<V> {
             near_bytes: 64 << 20,
             scripts: true,
             patience: Duration::from_millis(500),
-            max_fallback_loads: 16,
+            max_fallback_loads: Semaphore::MAX_PERMITS,
             on_event: None,
             encoding: Encoding(None),
         }
@@ -182,7 +181,7 @@ impl<V: Cached> CacheOptions<V> {
         self
     }
 
-    /// The most callers that load for themselves at one time, after they have waited twice for [`Policy::max_wait`]. Default: 16.
+    /// The most loads that run at one time without a lease, as while the server is unavailable. Default: no limit.
     pub fn max_fallback_loads(mut self, loads: usize) -> Self {
         self.max_fallback_loads = loads.clamp(1, Semaphore::MAX_PERMITS);
         self
@@ -205,7 +204,6 @@ impl<V: Cached> CacheOptions<V> {
             encoding: self.encoding,
             store: Store::new(client.clone(), self.scripts, self.patience),
             flights: Arc::default(),
-            max_fallback_loads: self.max_fallback_loads,
             fallback_loads: Arc::new(Semaphore::new(self.max_fallback_loads)),
             warned_of_wait: AtomicBool::new(false),
             near: Near::new(self.near_bytes),

@@ -152,7 +152,7 @@ impl Policy {
     }
 
     /// How long callers wait for another caller's load, counted from its start. Then the waiters of this process share a load
-    /// of their own, and after the same time again each loads for itself. Default: 2 seconds. The default timeout grows with it.
+    /// of their own, and start one more after twice that time, and so on. Default: 2 seconds. The default timeout grows with it.
     pub fn max_wait(mut self, max_wait: Duration) -> Self {
         self.max_wait = Some(bounded(max_wait));
         if !self.has_timeout {
@@ -164,6 +164,13 @@ impl Policy {
     /// The timeout must leave time for both waits and a load.
     pub(super) fn wait_limit(&self) -> Duration {
         self.max_wait.unwrap_or(MAX_WAIT.min(self.timeout / 3))
+    }
+
+    /// The time until the next load of a key while this many further ones are running. Its bound leaves each caller the time for a load.
+    pub(super) fn pause_after(&self, further: usize) -> Duration {
+        let factor = 2_u32.saturating_pow(u32::try_from(further).unwrap_or(u32::MAX));
+        let wait = self.wait_limit();
+        wait.saturating_mul(factor).min(wait.max(self.timeout / 2))
     }
 
     /// Reads from replicas that lag no more than this: an invalidation is seen that much later at worst.

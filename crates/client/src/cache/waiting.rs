@@ -80,16 +80,12 @@ impl Wait {
         self.is_voided || Instant::now() >= self.share_at
     }
 
-    /// When the caller loads for itself. An invalidation makes loads start over, and a crowd that is too large to load one by
-    /// one gives them the time for that.
-    pub(super) fn alone_at(&self, is_crowded: bool) -> Instant {
-        let steps = if self.is_voided && is_crowded { 2 } else { 1 };
-        self.share_at + self.max_wait * steps
-    }
-
-    pub(super) fn permit<V>(&self, shared: &Shared<V>) -> Option<Permit> {
-        let own = || shared.fallback_loads.clone().try_acquire_owned().ok().map(Arc::new);
-        self.outer_permit().or_else(own)
+    /// Waits for the right to load without a lease.
+    pub(super) async fn permit<V>(&self, shared: &Shared<V>) -> Option<Permit> {
+        match self.outer_permit() {
+            None => shared.fallback_loads.clone().acquire_owned().await.ok().map(Arc::new),
+            outer => outer,
+        }
     }
 
     fn outer_permit(&self) -> Option<Permit> {
