@@ -1,10 +1,11 @@
-//! The CACHE commands on one key: cache-aside and write-through for any client, on the entries and leases of `larder-client`.
+//! The CACHE commands on entries: cache-aside and write-through for any client, on the entries and leases of `larder-client`.
 //!
 //! The lease is stored in the entry. Whatever deletes or replaces the key therefore ends the lease, and the value of a
 //! load that began earlier is refused.
 
 pub mod body;
 pub mod contents;
+mod many;
 mod options;
 pub mod selection;
 mod write_through;
@@ -23,12 +24,17 @@ use self::selection::BAD_TAGS;
 use crate::args::Args;
 use crate::cache_entry::{ABSENT, CHUNKED, HEAD, Head, LOADING, NEVER, TOMBSTONE, VALUE};
 use crate::context::{Context, Outcome, Wait};
+use crate::cost::Cost;
 use crate::error::CommandError;
 use crate::lease::{ENTRY, remove_entry, write_lease};
-use crate::rules::{Rules, Special, TimeoutForm};
+use crate::rules::{Merge, Route, Rules, Special, TimeoutForm};
 use crate::sharing::Invalidates;
 use crate::string::store;
-use crate::table::{Command, Flags, Group, KeySpec};
+use crate::table::{Begin, Command, Find, Flags, Group, KeySpec};
+
+/// A batch takes leases and stores loaded values. Neither means that the source has changed.
+const BATCH: Rules =
+    Rules::LEASE.invalidates(Invalidates::Never).route(Route::Split(Merge::Elements));
 
 /// The commands. They are Larder's own, and `since` is its version.
 pub const COMMANDS: &[Command] = &[
@@ -63,6 +69,34 @@ pub const COMMANDS: &[Command] = &[
                 .waits(TimeoutForm::Wait)
                 .stands_for(&["get", "set"]),
         )
+    },
+    Command {
+        name: "cache.mget",
+        arity: -3,
+        flags: Flags::WRITE.or(Flags::HIT_ONLY_READS).or(Flags::MOVABLE_KEYS),
+        keys: &[KeySpec::numkeys(1, "RW access update")],
+        since: "0.9.0",
+        complexity: "O(N) where N is the number of keys",
+        cost: Some(Cost::WHOLE),
+        summary: "Returns several cached values, and gives the caller the tokens to load the missing ones.",
+        usage: "numkeys key [key ...] [LEASE milliseconds] [SHARE milliseconds] [DETAILS <PLAIN | LZ4>] [WITHTAGS]",
+        ..Command::data(Group::String, many::get, BATCH.stands_for(&["get", "set"]))
+    },
+    Command {
+        name: "cache.mset",
+        arity: -7,
+        flags: Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLE_KEYS),
+        keys: &[KeySpec {
+            flags: "RW access update",
+            begin: Begin::Index(1),
+            find: Find::KeyNum { index: 0, first: 1, step: 3 },
+        }],
+        since: "0.9.0",
+        complexity: "O(N) where N is the number of keys",
+        cost: Some(Cost::ARGUMENTS),
+        summary: "Caches several loaded values, apart from those whose leases have ended.",
+        usage: "numkeys key token value [key token value ...] TTL milliseconds [STALE milliseconds] [JITTER percent] [ABSENT] [TAGS count tag [tag ...]]",
+        ..Command::data(Group::String, many::set, BATCH.stands_for(&["set"]))
     },
     Command {
         name: "cache.peek",
@@ -204,6 +238,8 @@ impl Head {
 struct Form {
     /// The reply ends with the age and the ID of a lease.
     has_lease: bool,
+    /// The reply is the value alone.
+    is_bare: bool,
     details: Option<Details>,
     with_tags: bool,
     /// The most bytes that are decompressed.
@@ -230,6 +266,10 @@ fn begin_answer<'o>(
         true => Cow::Borrowed(body),
         false => body::value(head.packing, body, form.limit).ok_or(UNREADABLE)?,
     };
+    if form.is_bare {
+        write_value(reply, &value);
+        return Ok(());
+    }
     reply.raw(if form.has_lease { b"*5\r\n" } else { b"*3\r\n" });
     reply.raw(match is_absent {
         true => b"$6\r\nabsent\r\n",
@@ -278,7 +318,7 @@ pub fn answer_hit<'o>(
         && GetOptions::parse(args, now).is_ok_and(|options| {
             let GetOptions { details, with_tags, is_forced, .. } = options;
             // No decompressed value is within a limit of 0.
-            let form = Form { has_lease: false, details, with_tags, limit: 0 };
+            let form = Form { has_lease: false, is_bare: false, details, with_tags, limit: 0 };
             !is_forced && begin_answer(reply, (head, body), now, form, write_value).is_ok()
         });
     if is_answered {
@@ -289,25 +329,27 @@ pub fn answer_hit<'o>(
 
 fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let options = GetOptions::parse(args, unsigned(ctx.keys.now()))?;
-    read(ctx, args, &options)
+    read(ctx, args, args.at(1), &options)
 }
 
 fn peek(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
-    read(ctx, args, &GetOptions::parse_peek(args)?)
+    read(ctx, args, args.at(1), &GetOptions::parse_peek(args)?)
 }
 
 #[inline]
 fn read(
     ctx: &mut Context<'_>,
     args: Args<'_>,
+    key: &[u8],
     options: &GetOptions,
 ) -> Result<Outcome, CommandError> {
-    let (key, now) = (args.at(1), unsigned(ctx.keys.now()));
+    let now = unsigned(ctx.keys.now());
     let (keyspace, only_reads) = (ctx.keys.keyspace(), options.lease_ms == 0);
     let entry = ctx.keys.read_string(key)?.map(parts).transpose()?;
     let head = entry.map(|(head, _)| head);
     let form = Form {
         has_lease: false,
+        is_bare: false,
         details: options.details,
         with_tags: options.with_tags,
         limit: ctx.settings.text_max,
@@ -334,13 +376,21 @@ fn read(
     }
     match (entry, &ctx.write_refusal) {
         (Some(entry @ (head, _)), refusal) if head.is_servable(now)? => {
-            begin_answer(&mut ctx.reply, entry, now, form, Reply::bulk)?;
-            if only_reads
+            let is_served = only_reads
                 || refusal.is_some()
-                || !(options.is_forced || head.wants_refresh(now, ctx.rng))
-            {
+                || !(options.is_forced || head.wants_refresh(now, ctx.rng));
+            // Parsing an array for each hit would double what a batch costs its client.
+            let is_bare = is_served
+                && options.is_batch
+                && options.details.is_none()
+                && now < head.fresh_until
+                && matches!(head.kind, VALUE | TAGGED_VALUE);
+            begin_answer(&mut ctx.reply, entry, now, Form { is_bare, ..form }, Reply::bulk)?;
+            if is_served {
                 count(&mut ctx.cache_counts.loads_saved);
-                ctx.reply.null();
+                if !is_bare {
+                    ctx.reply.null();
+                }
                 return Ok(Outcome::Done);
             }
         }
@@ -447,8 +497,16 @@ pub fn ends_write_through(args: Args<'_>) -> bool {
 }
 
 fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
-    let (key, now) = (args.at(1), unsigned(ctx.keys.now()));
-    let options = SetOptions::parse(args)?;
+    put(ctx, args.at(1), args.at(2), &SetOptions::parse(args)?)
+}
+
+fn put(
+    ctx: &mut Context<'_>,
+    key: &[u8],
+    value: &[u8],
+    options: &SetOptions<'_>,
+) -> Result<Outcome, CommandError> {
+    let now = unsigned(ctx.keys.now());
     let (tags, has_tags) = (ctx.keys.keyspace().tags(), !options.tags.is_empty());
     let names = match has_tags {
         true => names::encode(options.tags).ok_or(BAD_TAGS)?,
@@ -465,7 +523,7 @@ fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     }
     let (kind, value) = match options.absent {
         true => (if has_tags { TAGGED_ABSENT } else { ABSENT }, &b""[..]),
-        false => (if has_tags { TAGGED_VALUE } else { VALUE }, args.at(2)),
+        false => (if has_tags { TAGGED_VALUE } else { VALUE }, value),
     };
     if HEAD + names.len() + value.len() > ctx.settings.text_max {
         return Err(CommandError::text(

@@ -30,13 +30,14 @@ impl<'a> Split<'a> {
     pub(crate) fn of(request: &Request<'a>) -> Result<Split<'a>, CommandError> {
         let (head, tail) = match request.row.keys.first().map(|spec| spec.find) {
             Some(Find::Range { last: last @ ..0, .. }) => (1, last.unsigned_abs() as usize - 1),
-            Some(Find::KeyNum { .. }) => {
+            Some(Find::KeyNum { step, .. }) => {
                 // Each part gets a count of its own, so no owner would see that this one is wrong.
                 let count = request.args.i64(1).ok().and_then(|it| usize::try_from(it).ok());
                 if count != Some(request.keys.len()) {
                     return Err(CommandError::SYNTAX);
                 }
-                (2, request.args.len().saturating_sub(2 + 2 * request.keys.len()))
+                let words = step.unsigned_abs() as usize * request.keys.len();
+                (2, request.args.len().saturating_sub(2 + words))
             }
             _ => (1, 0),
         };

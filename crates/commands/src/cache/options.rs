@@ -29,6 +29,8 @@ pub(super) struct GetOptions {
     pub(super) with_tags: bool,
     /// The caller wants a lease even if the value is fresh, or another caller is loading it.
     pub(super) is_forced: bool,
+    /// The request is a CACHE.MGET.
+    pub(super) is_batch: bool,
 }
 
 /// The encodings that a caller can read.
@@ -67,6 +69,7 @@ impl GetOptions {
             details: None,
             with_tags: false,
             is_forced: false,
+            is_batch: false,
         };
         let mut at = 2;
         while at < args.len() {
@@ -113,6 +116,17 @@ impl GetOptions {
         Ok(options)
     }
 
+    /// The options of CACHE.MGET begin at `first`. A batch neither waits nor forces.
+    pub(super) fn parse_batch(args: Args<'_>, first: usize) -> Result<GetOptions, CommandError> {
+        let is_refused = |at| ["WAIT", "WAITUNTIL", "FORCE"].iter().any(|it| args.is(at, it));
+        if (first..args.len()).any(is_refused) {
+            return Err(CommandError::SYNTAX);
+        }
+        // Two words precede the options of CACHE.GET.
+        let options = GetOptions::parse(Args::new(args.from(first - 2)), 0)?;
+        Ok(GetOptions { is_batch: true, ..options })
+    }
+
     /// CACHE.PEEK takes only the options that choose the form of the reply.
     pub(super) fn parse_peek(args: Args<'_>) -> Result<GetOptions, CommandError> {
         let is_known =
@@ -152,8 +166,12 @@ pub(super) struct SetOptions<'b> {
 
 impl<'b> SetOptions<'b> {
     pub(super) fn parse(args: Args<'b>) -> Result<SetOptions<'b>, CommandError> {
+        SetOptions::parse_from(args, 3)
+    }
+
+    /// Parses the options that begin at a position.
+    pub(super) fn parse_from(args: Args<'b>, mut at: usize) -> Result<Self, CommandError> {
         let mut options = SetOptions::default();
-        let mut at = 3;
         while at < args.len() {
             if args.is(at, "ABSENT") || args.is(at, "LOCAL") {
                 options.absent |= args.is(at, "ABSENT");

@@ -298,3 +298,31 @@ fn a_forced_refresh_ends_other_loads_and_keeps_the_value_in_service() {
     harness
         .script(&[("CACHE.GET k", HIT), (&format!("CACHE.SET k w TTL 1000 TOKEN {third}"), ":1")]);
 }
+
+#[test]
+fn a_batch_answers_each_key_by_itself() {
+    let mut harness = CommandHarness::new();
+    for setup in ["CACHE.SET hit v TTL 9000", "CACHE.SET none v TTL 9000 ABSENT", "SET plain v"] {
+        harness.run(setup);
+    }
+    let reply = harness.run("CACHE.MGET 5 hit none plain k k LEASE 500");
+    let (start, rest) = reply.split_once(" *3 $4 miss $-1 $32 ").unwrap();
+    assert!(start.starts_with("*5 $1 v *3 $6 absent $-1 $-1 -ERR the key holds a"), "{reply}");
+    let (token, second) = rest.split_once(' ').unwrap();
+    assert_eq!(second, BUSY);
+    assert!(harness.effects.starts_with("SET k L"), "{}", harness.effects);
+    let store = format!("CACHE.MSET 3 hit {token} old k {token} v other bad v TTL 1000");
+    assert!(harness.run(&store).starts_with("*3 :0 :1 -ERR invalid token"));
+    let reservation = reserve(&mut harness);
+    harness.script(&[
+        ("CACHE.MGET 1 hit DETAILS PLAIN", "*1 *3 $3 hit *3 :8999 $5 plain $1 v $-1"),
+        (
+            &format!("CACHE.MSET 1 k {reservation} v TTL 1000"),
+            "*1 -ERR the token of CACHE.RESERVE needs CACHE.SET",
+        ),
+        ("CACHE.MGET 0 k", "-ERR numkeys should be greater than 0"),
+        ("CACHE.MGET 2 k", "-ERR syntax error"),
+        ("CACHE.MGET 1 k WAIT 5", "-ERR syntax error"),
+        ("CACHE.MSET 2 k 1 v TTL 1000", "-ERR syntax error"),
+    ]);
+}

@@ -62,7 +62,7 @@ const EXCLUSIVE: &str = "MOVE K 1; COPY K L DB 1; SWAPDB 0 1; FLUSHDB";
 /// Write commands that the streams lack. Each one blocks, belongs to a protocol, or takes a payload, and a stream has it as a plain
 /// command on one key.
 const OMITTED: &str = "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin bf.load bf.loadchunk cache.extend cache.get \
-    cache.release cache.reserve cache.set lease.renew lease.set lease.take pfdebug region.invalidate restore restore-asking xidmprecord";
+    cache.mget cache.mset cache.release cache.reserve cache.set lease.renew lease.set lease.take pfdebug region.invalidate restore restore-asking xidmprecord";
 const TAGS: u64 = 30;
 
 thread_local! {
