@@ -4,12 +4,15 @@ const { after, test } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
 const Redis = require("ioredis");
 const { Cache, CacheError, CacheTimeout, WriteBehind } = require("../../clients/node");
+const { insides } = require("../../clients/node/src/cache.js");
 const { MemoryClient } = require("../../clients/node/src/testing.js");
 
 const client = new Redis(Number(process.env.PORT), "127.0.0.1", { socketTimeout: 120_000 });
 const [policy, patient] = [{ ttl: 600 }, { requestTimeout: 120, maxWait: 600, onWarning() {} }];
 const never = () => Promise.reject(new Error("the loader was called"));
 let caches = 0;
+/** Lets an invalidation give up soon, while reads stay patient. */
+const hasty = (cache) => Object.assign(insides.get(cache).parts.store, { deletionTimeout: 0.05 }) && cache;
 const open = (connection, options, name = `writes${caches++}`) => new Cache(connection, name, { ...patient, ...options });
 after(() => client.quit());
 
@@ -108,7 +111,7 @@ test("one limit covers a cold cache", async () => {
 
 test("in an outage, a process serves its last values, but not what it has invalidated", async () => {
   const connection = switchable();
-  const [cache, other] = [0, 1].map(() => open(connection, { outageTtl: 600 }, "riding"));
+  const [cache, other] = [0, 1].map(() => hasty(open(connection, { outageTtl: 600 }, "riding")));
   await cache.set("read", 1, policy).then(() => cache.get("read"));
   for (const key of ["loaded", "deleted", "tagged"]) await cache.getOrLoad(key, () => 1, { ...policy, tags: [key] });
   await cache.getOrLoad("expired", () => 1, { ttl: 0.001 });
@@ -131,9 +134,11 @@ test("in an outage, a process serves its last values, but not what it has invali
 
 test("an invalidation in a known outage rejects without a request", async () => {
   const connection = Object.assign(switchable(), { isDown: true });
-  const cache = open(connection);
-  for (const key of "abc") await rejects(cache.invalidate(key), CacheError);
-  deepEqual(connection.commands, ["DEL"]);
+  const cache = hasty(open(connection));
+  await rejects(cache.invalidate("a"), CacheError);
+  connection.commands.length = 0;
+  for (const key of "bc") await rejects(cache.invalidate(key), CacheError);
+  deepEqual(connection.commands, []);
   connection.isDown = false;
   await cache.close();
 });

@@ -146,9 +146,9 @@ class Shards(unittest.TestCase):
     def test_a_frozen_shard_pauses_only_its_own_keys(self) -> None:
         frozen = cluster().primaries[1]
         # The hash tag `b` is on the first shard, and `a` on the second.
-        workers = [worker(kind).open(port=cluster().port, mode="cluster", request_timeout=0.5) for kind in LIBRARIES]
+        workers = [worker(kind).open(port=cluster().port, mode="cluster", request_timeout=0.5, outage_ttl=600) for kind in LIBRARIES]
         for one in workers:
-            until(lambda one=one: one.ask("set {a} 1") == one.ask("set {b} 1") == "ok" and one.ask("read {b}") == "1")
+            until(lambda one=one: one.ask("set {a} 1") == one.ask("set {b} 1") == "ok" and one.ask("read {a}") == one.ask("read {b}") == "1")
         frozen.process.send_signal(signal.SIGSTOP)
         try:
             for one in workers:
@@ -156,7 +156,9 @@ class Shards(unittest.TestCase):
             for one in workers:
                 for _ in range(3):
                     one.expect("load")
-                one.tell("read {b}", "1")
+                cluster().ask("CACHE.SET", f"{one.name}:{{b}}", 3, "TTL", 600_000)
+                one.tell("read {b}", "3")
+                one.tell("read {a}", "1")
                 one.tell("invalidate {b}")
                 for _ in range(3):
                     one.tell("answer 2")

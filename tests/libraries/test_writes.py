@@ -215,7 +215,7 @@ class Reads(Quiet):
 class Outages(Quiet):
     def test_a_process_serves_its_last_values_but_not_what_it_has_invalidated(self):
         client, name = Switchable(), next(names)
-        cache, other = Cache(client, name, outage_ttl=600), Cache(client, name, outage_ttl=600)
+        cache, other = (Cache(client, name, outage_ttl=600, request_timeout=0.01) for _ in range(2))
         cache.set("read", 1, ttl=600)
         cache.get("read")
         for key in ["loaded", "deleted", "tagged"]:
@@ -240,12 +240,14 @@ class Outages(Quiet):
 
     def test_an_invalidation_in_a_known_outage_raises_without_a_request(self):
         client = Switchable()
-        cache, client.is_down = Cache(client, next(names)), True
-        with mock.patch.object(cache._engine.store.backlog, "attend"):
-            for key in "abc":
+        cache, client.is_down = Cache(client, next(names), request_timeout=0.01), True
+        with mock.patch.object(cache._engine.store.backlog, "attend"), mock.patch("larder_cache._breaker.PAUSE", PATIENCE):
+            self.assertRaises(CacheError, cache.invalidate, "a")
+            client.commands.clear()
+            for key in "bc":
                 self.assertRaises(CacheError, cache.invalidate, key)
             self.assertRaises(CacheError, cache.write_through, "d", client.commands.append, ttl=600)
-        assert client.commands == ["DEL", "d"] and cache.stats()["queued_invalidations"] == 4
+        assert client.commands == ["d"] and cache.stats()["queued_invalidations"] == 4
         client.is_down = False
         cache.close()
 

@@ -50,6 +50,11 @@ class Breaker {
     return now() < (this.streaks.get(shard)?.failedAt ?? -Infinity) + PAUSE;
   }
 
+  /** Whether nothing suggests that other keys would get an answer. */
+  isWhollyFailing() {
+    return this.isFailing(ONLY_SHARD) && now() >= this.#alternatedAt + PAUSE;
+  }
+
   /** After several failures in a row, only one read per pause tries the server, and none while the client waits to reconnect. @param {string} shard @param {boolean} isReconnecting */
   isPaused(shard, isReconnecting) {
     const streak = this.streaks.get(shard);

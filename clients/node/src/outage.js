@@ -1,6 +1,7 @@
 // The last values of a cache with `outageTtl`, which it serves only while the server does not answer.
 //
-// An outage begins with the first request that fails. From then on, only a probe in the background asks the server.
+// An outage begins with the first request that gets no answer. From then on, only a probe in the background asks the server. If only
+// one shard may be down, each read still asks, and a copy stands in for those that fail.
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
 const { changes } = require("./changes.js");
@@ -55,9 +56,14 @@ class Outage {
   }
 
   /** @param {string} name @returns {Entry | undefined} */
-  get(name, stale = 0) {
+  get(name) {
+    return this.store.isOut ? this.#copyOf(name, 0) : undefined;
+  }
+
+  /** @param {string} name @param {number} stale @returns {Entry | undefined} */
+  #copyOf(name, stale) {
     // A loader could store what it builds from an unchecked value in a cache that is up.
-    const copy = this.store.isOut && !outerLoads().length && this.#copies.get(name);
+    const copy = !outerLoads().length && this.#copies.get(name);
     if (!copy || now() >= Math.min(copy.validAt + this.ttl, copy.freshUntil + stale) || copy.validAt <= changes.last(name, this.scope, copy.tags)) return undefined;
     this.#copies.delete(name);
     this.#copies.set(name, copy);
@@ -69,15 +75,15 @@ class Outage {
     const { store } = this;
     if (state === "miss" || state === "busy") this.#copies.delete(name);
     // The backlog also bypasses the entries of a server that answers, but refuses to delete them.
-    if (state !== "down" || isFull || !(store.isOut || store.backlog.isCutOff || !(tags || store.bypasses(name)))) return undefined;
+    if (state !== "down" || isFull || !(store.isFailing(name) || store.backlog.isCutOff || !(tags || store.bypasses(name)))) return undefined;
     this.begin(name);
-    return this.get(name, stale);
+    return this.#copyOf(name, stale);
   }
 
-  /** The probe asks for this key, because only its shard may be down. @param {string} name */
+  /** @param {string} name */
   begin(name) {
     this.#wantedUntil = now() + IDLE;
-    if (!this.store.isOut) void this.#probe(name);
+    if (!this.store.isOut && this.store.backlog.breaker.isWhollyFailing()) void this.#probe(name);
   }
 
   /** @param {string} name */

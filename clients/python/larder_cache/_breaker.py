@@ -58,6 +58,10 @@ class Breaker:
         streak = self.streaks.get(shard)
         return streak is not None and now() < streak.failed_at + PAUSE
 
+    def is_wholly_failing(self) -> bool:
+        """Whether nothing suggests that other keys would get an answer."""
+        return self.is_failing(ONLY_SHARD) and now() >= self.alternated_at + PAUSE
+
     def is_paused(self, shard: str, silence: float = 0) -> bool:
         """After several failures in a row, which span at least `silence` seconds, only one read per pause tries the server."""
         streak = self.streaks.get(shard)

@@ -1,6 +1,7 @@
 """The last values of a cache with `outage_ttl`, which it serves only while the server does not answer.
 
-An outage begins with the first request that fails. From then on, only a probe in the background asks the server.
+An outage begins with the first request that gets no answer. From then on, only a probe in the background asks the server. If only
+one shard may be down, each read still asks, and a copy stands in for those that fail.
 """
 
 import math
@@ -43,8 +44,11 @@ class Outage:
                 self.copies.popitem(last=False)
 
     def get(self, name: str, stale: float) -> Entry | None:
+        return self.copy_of(name, stale) if self.store.is_out else None
+
+    def copy_of(self, name: str, stale: float) -> Entry | None:
         # A loader could store what it builds from an unchecked value in a cache that is up.
-        if not self.store.is_out or builders():
+        if builders():
             return None
         with self.lock:
             copy = self.copies.get(name)
@@ -65,14 +69,15 @@ class Outage:
         elif (
             entry.state == "down"
             and not entry.is_full
-            and (store.is_out or store.backlog.is_cut_off or not (entry.tags or store.is_outdated(name)))
+            and (store.is_failing(name) or store.backlog.is_cut_off or not (entry.tags or store.is_outdated(name)))
         ):
             self.begin(name)
-            return self.get(name, stale)
+            return self.copy_of(name, stale)
         return None
 
     def begin(self, name: str) -> None:
-        """The probe asks for this key, because only its shard may be down."""
+        if not (self.store.is_out or self.store.breaker.is_wholly_failing()):
+            return
         with self.lock:
             is_first, self.store.is_out, self.wanted_until = not self.store.is_out, True, now() + IDLE
         if is_first:
