@@ -9,6 +9,7 @@ import os
 import random
 import time
 import unittest
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -36,6 +37,7 @@ class Play:
     def __init__(self, callers: list[Caller], invalidations: list[tuple[float, str]]) -> None:
         self.callers, self.plain_key, self.order = callers, next(names), itertools.count()
         self.version = self.loads = 0
+        self.loads_by_process: Counter[Worker] = Counter()
         self.agenda: list[tuple[float, int, Callable[[], None]]] = []
         for number, caller in enumerate(callers):
             self.after(caller.arrival, partial(self.call, number))
@@ -78,6 +80,7 @@ class Play:
         caller = self.callers[int(number)]
         if event == "load":
             self.loads += 1
+            self.loads_by_process[caller.process] += 1
             self.after(caller.load_time, partial(self.finish, int(number), self.version))
             return
         caller.took = time.monotonic() - caller.began
@@ -122,7 +125,8 @@ class Timed(unittest.TestCase):
             callers += [Caller(draw.choice(processes), draw.uniform(0.2, 2), 0) for _ in range(4)]
             Play(callers, [(draw.uniform(0, 1.5), draw.choice(["invalidate k", "tag t"])) for _ in range(draw.randint(0, 6))])
             delays += [it.took - it.plain_took for it in callers]
-        report(f"{one.kind}: longest delay against GET and SET in seconds", max(delays), 2 * MAX_WAIT + 0.1)
+        # The slowest load outlasts two pauses, so a waiter starts its own after the third at the latest.
+        report(f"{one.kind}: longest delay against GET and SET in seconds", max(delays), (1 + 2 + 4) * MAX_WAIT + 0.1)
 
     @each(["threads", "asyncio", "ioredis", "rust"])
     def test_the_loads_of_a_crowd(self, one: Worker) -> None:
@@ -133,3 +137,13 @@ class Timed(unittest.TestCase):
         hung, healthy, reader, _ = open_processes(one.kind, 2)
         callers = [Caller(hung, 0, 4.2, "fail"), Caller(healthy, 0.2, 0), Caller(reader, 3, 0)]
         report(f"{one.kind}: loads beside a hung one, with a reader after 3 s", Play(callers, []).loads - 1, 1)
+
+    @each(["threads", "asyncio", "ioredis", "rust"])
+    def test_a_slow_database_gets_few_loads(self, one: Worker) -> None:
+        for seconds in [1, 6, 25]:
+            callers = [Caller(process, number / 600, seconds) for number, process in enumerate(open_processes(one.kind, 2)[:3] * 200)]
+            report(f"{one.kind}: the most loads of {seconds} s in one process", max(Play(callers, []).loads_by_process.values()), 5)
+        processes = open_processes(one.kind, 2)[:3]
+        callers = [Caller(process, 0.2 + number / 600, 3) for number, process in enumerate(processes * 200)]
+        Play([Caller(processes[0], 0, 9, "fail"), *callers], [])
+        report(f"{one.kind}: the longest call with loads of 3 s beside a hung one", max(it.took or 0 for it in callers), 3 + 2)

@@ -50,7 +50,8 @@ test("typed values come back unchanged, and others are refused with the cure", a
   for (const [at, value] of [{ a: [1, null], b: undefined }, -0, Object.create(null), ...values].entries()) {
     for (const loader of [() => ({ value }), String]) deepEqual(await cache.getOrLoad(at, loader, policy), { value });
   }
-  for (const value of [new (class Row {})(), { toJSON() {} }, Object.create({ a: 1 })]) await rejects(cache.getOrLoad("k", () => value, policy), /typedJson\(/);
+  await rejects(cache.getOrLoad("k", () => new (class Row {})(), policy), /typedJson\(/);
+  for (const value of [{ toJSON() {} }, Object.create({ a: 1 })]) await rejects(cache.getOrLoad("k", () => value, policy), /such as a plain object$/);
   for (const value of [Array(1), { [Symbol()]: 1 }]) await rejects(cache.getOrLoad("k", () => value, policy), /copy the items/);
 });
 
@@ -296,10 +297,11 @@ test("cached keeps this, and counts", async () => {
 });
 
 test("a lease is released after a lost connection", async () => {
-  for (const commands of [["CACHE.GET"], ["CACHE.SET", "CACHE.RELEASE"]]) {
-    equal(await new Cache(flaky(...commands), "lost", { ...patient, lease: 600 }).getOrLoad("k", String, policy), "k");
-    while (await client.exists("lost:k")) await sleep(10);
-  }
+  const open = (...commands) => new Cache(flaky(...commands), "lost", { ...patient, lease: 600, maxWait: 600 });
+  equal(await open("CACHE.SET", "CACHE.RELEASE").getOrLoad("k", String, policy), "k");
+  while (await client.exists("lost:k")) await sleep(10);
+  // The repeated read finds the lease of its first try.
+  equal(await open("CACHE.GET").getOrLoad("k", String, policy), await open().get("k"));
 });
 
 test("a load is aborted when its last caller has left, unless it is a refresh", async () => {

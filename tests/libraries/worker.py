@@ -45,7 +45,7 @@ def result(keys, answer, *tags):
 class Worker:
     def __init__(self):
         self.loop, self.answers, self.tasks = asyncio.get_running_loop(), [], []
-        self.loop.set_default_executor(ThreadPoolExecutor(200))
+        self.loop.set_default_executor(ThreadPoolExecutor(256))
         self.calls, self.named_answers = {}, {}
         self.loader = self.load_async if IS_ASYNC else self.load
 
@@ -124,7 +124,9 @@ class Worker:
             case ["call", name, *keys]:
                 self.calls[name] = asyncio.create_task(self.call(name, keys))
             case ["finish", name, answer]:
-                self.named_answers.pop(name).set_result(answer)
+                # A load is cancelled once its caller has taken the value of another.
+                if not (awaited := self.named_answers.pop(name)).cancelled():
+                    awaited.set_result(answer)
             case ["cancel", name]:
                 self.calls[name].cancel()
                 await asyncio.wait([self.calls[name]])

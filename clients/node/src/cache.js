@@ -210,10 +210,12 @@ class Cache {
 
   /** @param {readonly any[]} keys @param {Call} call */
   async #getMany(keys, call) {
-    const byName = new Map(keys.map((key) => [this.#name(key), key]));
+    const allNames = keys.map((key) => this.#name(key));
+    const byName = new Map();
+    allNames.forEach((name, at) => byName.set(name, keys[at]));
     const values = new Map();
     if (this.#local?.needsTurn()) await this.#local.takeTurn();
-    for (const name of byName.keys()) {
+    for (const name of this.#local ? byName.keys() : []) {
       const kept = this.#kept(name, call);
       if (kept) values.set(name, this.#hit(kept));
     }
@@ -240,7 +242,9 @@ class Cache {
       values.set(name, this.#served(name, entry, call));
     }
     if (unserved.length) for (const [name, value] of await this.#misses(unserved, call)) values.set(name, value);
-    return new Map(keys.map((key) => [key, values.get(this.#name(key))]));
+    const byKey = new Map();
+    allNames.forEach((name, at) => byKey.set(keys[at], values.get(name)));
+    return byKey;
   }
 
   /** @param {Key} key */
@@ -425,7 +429,8 @@ class Cache {
       refuseShared(cause);
       if (this.#store.isOffline()) this.#store.backlog.isCutOff = true;
       if (!this.#store.backlog.add(this.#member, kind, items) || !this.#outage || isForbidden(cause)) {
-        throw new CacheError(`the invalidation failed, and is repeated in the background: ${cause}`, { cause });
+        const reason = this.#store.isOffline() ? "the client has no connection to the server" : cause;
+        throw new CacheError(`the invalidation failed, and is repeated in the background: ${reason}`, { cause });
       }
       this.#store.warn("An invalidation failed, and is repeated in the background", cause);
       this.#outage.begin(kind === "keys" ? items[0] : this.#prefix);

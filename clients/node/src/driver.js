@@ -15,6 +15,7 @@ const { ioredisLines, nodeRedisLines } = require("./lines.js");
  * @property {import("./lines.js").NewLine} newLine
  * @property {() => boolean} isReconnecting Whether a command would only wait in the client's queue.
  * @property {() => boolean} isOffline The same, but also while the client tries to connect.
+ * @property {() => boolean} isEnded Whether the client has stopped connecting, as after `quit`.
  * @property {() => boolean} needsAdvice True once for a client that would wait for ever for a frozen server, and has an option against that.
  */
 
@@ -42,6 +43,7 @@ function ioredis(client) {
     newLine: ioredisLines(client),
     isReconnecting: () => client.status === "reconnecting",
     isOffline: () => client.status !== "ready",
+    isEnded: () => client.status === "end",
     needsAdvice: () => !(client.isCluster ? client.options.redisOptions : client.options)?.socketTimeout && !advised.has(client) && Boolean(advised.add(client)),
     send(words, key) {
       const command = client.callBuffer.apply(BUILDER, words);
@@ -65,6 +67,7 @@ function nodeRedis(client) {
     newLine: nodeRedisLines(client),
     isReconnecting: isOffline,
     isOffline,
+    isEnded: () => client.isOpen === false,
     needsAdvice: () => false,
     send(words, key) {
       if (isCluster) return client.sendCommand(key, false, words, AS_BUFFERS);

@@ -91,7 +91,8 @@ class Load {
   /** @type {Load[]} */
   #outer = outerLoads();
   #sharesError;
-  #controller = new AbortController();
+  /** It is costly, and most loaders never ask for their signal. @type {AbortController | undefined} */
+  #madeController;
   /** @type {NodeJS.Timeout | undefined} */
   #abortion;
   #hasLoaded = false;
@@ -103,11 +104,17 @@ class Load {
     this.parts = parts;
     this.call = call;
     this.#tags = [...call.tags];
-    this.items = items.map((item) => ({ ...item, created: now(), began: Infinity, abortUnlessWanted: () => this.#abortUnlessWanted() }));
+    const created = now();
+    const abortUnlessWanted = () => this.#abortUnlessWanted();
+    this.items = items.map(({ key, name, entry, crowd }) => ({ key, name, entry, crowd, created, began: Infinity, abortUnlessWanted }));
     this.names = new Set(items.map(({ name }) => name));
     this.waited = now() - call.began;
     this.#sharesError = !call.isBatch;
     for (const item of this.items) item.crowd.loads.push(item);
+  }
+
+  get #controller() {
+    return (this.#madeController ??= new AbortController());
   }
 
   /** Returns the loaded entries, or the cached ones if a refresh fails. @returns {Promise<Item[]>} */
@@ -260,8 +267,16 @@ class Load {
     const queued = decodeQueued(store, pending);
     const isNewest = queued.size === pending?.size;
     const keys = items.filter(({ name }) => !queued.has(name)).map(({ key }) => key);
+    const signalOf = () => this.#controller.signal;
+    /** @type {import("./index.js").Load} */
+    const tools = {
+      addTags: (...more) => void tags.push(...more),
+      get signal() {
+        return signalOf();
+      },
+    };
     // Awaiting within the context extends it to query builders, which start their work in `then`.
-    const load = async () => await call.loader(call.isBatch ? keys : keys[0], { addTags: (...more) => void tags.push(...more), signal: this.#controller.signal });
+    const load = async () => await call.loader(call.isBatch ? keys : keys[0], tools);
     /** @type {unknown} */
     let result = [];
     const run = async () => void (result = await context.run([this, ...this.#outer], load));
@@ -278,30 +293,36 @@ class Load {
     const scoped = store.tagsToStore(own, this.inherited, items.map(({ entry }) => entry));
     const allTags = [...own, ...this.inherited];
     const isCacheable = store.acceptsTags(scoped);
-    const stores = items.map(async ({ key, name, crowd, entry: old }) => {
-      const { state, token, lease } = old;
+    // A load from before a failed invalidation still has its lease.
+    const isCurrent = isNewest && !store.backlog.hasAnyTag(allTags);
+    const loadedAt = now();
+    /** @type {import("./store.js").Loaded[]} */
+    const storable = [];
+    /** @type {Item[]} */
+    const unstored = [];
+    const loaded = items.map((item) => {
+      const { key, name, entry: { state, token, lease } } = item;
       const value = queued.has(name) ? queued.get(name) : byName ? byName.get(name) : result;
-      const [data, times] = [store.encode(value), timesOf(call, value)];
+      const data = store.encode(value);
+      const times = timesOf(call, value);
       /** @type {Item["entry"]} */
-      const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data), tags: allTags, freshUntil: times ? now() + times.ttl : -Infinity };
-      // A load from before a failed invalidation still has its lease.
-      if (!isNewest || store.backlog.hasAnyTag(allTags)) {
-        call.outcomes?.set(name, "failed");
-        await store.release(name, old);
-      } else if (isCacheable && times) {
-        // A miss has no token only on a server without leases.
-        const written = (token || state === "miss") && (await store.write(name, entry, times, scoped));
-        call.outcomes?.set(name, written || (state === "down" ? "failed" : "refused"));
-      } else {
-        await store.decline(name, old);
-      }
+      const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data), tags: allTags, freshUntil: times ? loadedAt + times.ttl : -Infinity };
+      if (!isCurrent || !isCacheable || !times) unstored.push(item);
+      // A miss has no token only on a server without leases.
+      else if (token || state === "miss") storable.push({ name, entry, times });
+      if (!isCurrent || (isCacheable && times)) call.outcomes?.set(name, !isCurrent || state === "down" ? "failed" : "refused");
+      return { key, name, entry };
+    });
+    if (unstored.length) await Promise.all(unstored.map(({ name, entry }) => (isCurrent ? store.decline(name, entry) : store.release(name, entry))));
+    const outcomes = await store.write(storable, scoped);
+    outcomes.forEach((outcome, at) => call.outcomes?.set(storable[at].name, outcome));
+    loaded.forEach(({ name, entry }, at) => {
       // The notice of this store may arrive after the caller's next read.
       parts.local?.forget([name]);
       parts.outage?.keep(name, entry);
-      crowd.observe(entry);
-      return { key, name, entry };
+      items[at].crowd.observe(entry);
     });
-    return Promise.all(stores);
+    return loaded;
   }
 }
 

@@ -101,11 +101,11 @@ class Requests {
       try {
         return await attempt();
       } catch (error) {
-        if (error instanceof CacheTimeout || !isPassing(error) || !this.backlog.isEmpty || now() >= deadline) throw error;
+        if (error instanceof CacheTimeout || !isPassing(error) || !this.backlog.isEmpty || this.#driver.isEnded() || now() >= deadline) throw error;
       }
       await sleep(millis(Math.min(RETRY, deadline - now())));
     }
   }
 }
 
-module.exports = { Requests };
+module.exports = { Requests, isAnswer };

@@ -1,17 +1,20 @@
 // The commands for Larder, the fallback for other servers, and the meaning of their errors.
 "use strict";
+const { isAscii } = require("node:buffer");
 const { Backlog } = require("./backlog.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { outerLoads } = require("./loading.js");
 const { compress, decompress } = require("./lz4.js");
 const { Orphans, isRefusal } = require("./orphans.js");
-const { Requests } = require("./requests.js");
+const { Requests, isAnswer } = require("./requests.js");
 const { millis, now, within } = require("./waiting.js");
 
 /**
  * @typedef {import("./driver.js").Word} Word
  * @typedef {{tags: readonly string[], stale?: number}} Reader
  * @typedef {"stored" | "refused" | "failed"} Outcome What has become of a loaded value. The server refuses it if its lease has ended.
+ * @typedef {{ttl: number, stale: number}} Times
+ * @typedef {{name: string, entry: Entry, times: Times}} Loaded
  * @typedef {object} Entry What is known of a key.
  * @property {"hit" | "miss" | "busy" | "down" | "nested"} state
  * @property {number} validAt It reflects every invalidation that was acknowledged before this time.
@@ -32,6 +35,11 @@ const PROBE_INTERVAL = 5;
 const WARNING_INTERVAL = 10;
 const SERVER_LEASE = 10;
 const RESTS_MAX = 10_000;
+/** One command with more keys would hold the server up for other clients. */
+const BATCH_MAX = 250;
+/** After a refused batch, each key gets a command of its own for this long. */
+const UNBATCHED = 60;
+const HIT = Buffer.from("hit");
 /** After a value of this size, a cache asks for compressed values, which another process may have stored. */
 const LARGE = 16 << 10;
 /** The keys of a write-behind queue contain this, and no pattern deletes them. */
@@ -48,6 +56,9 @@ const OTHER_FORMAT = /not a cache entry|larder-client|entry is damaged/;
 const empty = (state, validAt = -Infinity, token = null) => ({ state, validAt, data: null, token, value: null });
 /** @param {Entry} entry */
 const ownsLease = (entry) => Boolean(entry.token && !entry.lease);
+
+/** The clients write a command of strings much faster than one with a Buffer. @param {Buffer | null} data @returns {Word} */
+const wordOf = (data) => (!data ? "" : data.length < LARGE && isAscii(data) ? data.toString("latin1") : data);
 
 /** @param {unknown} error */
 const isUnknown = (error) => UNKNOWN.test(`${error}`);
@@ -85,6 +96,7 @@ class Store extends Requests {
   #lease;
   #plainUntil = 0;
   #quietUntil = 0;
+  #unbatchedUntil;
   /** The details cost a hit a tenth more, so a cache asks for them only once it has a use for them. */
   #wantsDetails;
   /** Until these times, a key whose refresh has failed is not refreshed again. The earliest comes first. @type {Map<string, number>} */
@@ -97,6 +109,8 @@ class Store extends Requests {
   constructor(driver, settings, backlog = new Backlog()) {
     super(driver, settings, backlog);
     this.#wantsDetails = settings.compressAbove < Infinity || settings.localTtl > 0 || settings.outageTtl > 0;
+    // A cluster's node takes only the keys of one slot in a command.
+    this.#unbatchedUntil = driver.isCluster || driver.isInMemory ? Infinity : 0;
     this.#driver = driver;
     this.#settings = settings;
     this.#orphans = new Orphans((...words) => this.#send(...words), settings.lease);
@@ -165,21 +179,20 @@ class Store extends Requests {
     return true;
   }
 
-  /**
-   * Sends CACHE.GET. The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process.
-   * @param {string} name @param {string[]} options
-   */
-  #askEntry(name, options, shares = false) {
+  /** The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process. @param {boolean} shares */
+  #replyOptions(shares) {
     const wantsTags = shares || outerLoads().length > 0 || this.#settings.localTtl || this.#settings.outageTtl || !this.backlog.isEmpty;
-    const words = ["CACHE.GET", name, ...options];
-    if (wantsTags || this.#wantsDetails) words.push("DETAILS", "LZ4");
-    if (wantsTags) words.push("WITHTAGS");
-    return this.sendRead(words, name);
+    return wantsTags ? ["DETAILS", "LZ4", "WITHTAGS"] : this.#wantsDetails ? ["DETAILS", "LZ4"] : [];
+  }
+
+  /** @param {string} name @param {string[]} options */
+  #askEntry(name, options, shares = false) {
+    return this.sendRead(["CACHE.GET", name, ...options, ...this.#replyOptions(shares)], name);
   }
 
   /** Only the details tell whether the record of an absent value is stale. With a token, it counts as stale. @param {any[]} reply */
   #lacksDetails([state, data, token]) {
-    if (data || token || `${state}` !== "absent") return false;
+    if (data || token || state.length !== "absent".length) return false;
     return (this.#wantsDetails = true);
   }
 
@@ -241,11 +254,10 @@ class Store extends Requests {
 
   /**
    * With `shares`, the entry also describes another caller's lease.
-   * @param {string} name @param {Reader} reader @returns {Promise<Entry>}
+   * @param {string} name @param {Reader} reader @param {number} sent The start of the first request for it. @returns {Promise<Entry>}
    */
-  async read(name, reader, shares = false) {
+  async read(name, reader, shares = false, sent = now()) {
     const hasTags = reader.tags.length > 0;
-    const sent = now();
     if (this.bypasses(name) || this.isPaused(name)) return empty("down");
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
     let request;
@@ -255,24 +267,40 @@ class Store extends Requests {
       if (shares) options.push("SHARE", "0");
       request = this.#askEntry(name, options, shares);
       const reply = await this.noted(request, name, this.#settings.requestTimeout);
-      if (this.#lacksDetails(reply)) return this.read(name, reader, shares);
-      const [state, data, token, ageMs, id] = reply;
-      const entry = !data && `${state}` !== "absent" ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token, state);
-      if (!entry) return this.#discard(name);
-      if (id) entry.lease = { id: `${id}`, began: now() - ageMs / 1000 };
-      if (entry.state === "busy" && this.repeatedAt > sent) this.#orphans.add(name, null, sent);
-      if (this.#isOutdated(entry)) return this.release(name, entry).then(() => ({ ...empty("down"), tags: entry.tags }));
-      return entry.isStale && !reader.stale ? withoutValue(entry, shares) : entry;
+      return this.#entryOf(name, reply, reader, shares, sent);
     } catch (error) {
       // A late or lost reply may have a lease that nobody will use.
-      request?.then(
-        ([, , token, , id]) => token && !id && this.#orphans.add(name, token),
-        (cause) => isRefusal(cause) || this.#orphans.add(name, null, sent),
-      ).catch(() => {});
-      if (!UNKNOWN.test(`${error}`)) return OTHER_FORMAT.test(`${error}`) ? this.#discard(name) : this.#failed(error);
+      request?.then((reply) => this.#abandon(name, reply), (cause) => isRefusal(cause) || this.#orphans.add(name, null, sent)).catch(() => {});
+      if (!UNKNOWN.test(`${error}`)) return this.#recover(name, error);
     }
     this.#fallBack(hasTags);
     return this.#readPlain(name);
+  }
+
+  /**
+   * Takes a reply of CACHE.GET.
+   * @param {string} name @param {any[]} reply @param {Reader} reader @param {boolean} shares @param {number} sent @returns {Entry | Promise<Entry>}
+   */
+  #entryOf(name, reply, reader, shares, sent) {
+    if (this.#lacksDetails(reply)) return this.read(name, reader, shares);
+    const [state, data, token, ageMs, id] = reply;
+    const entry = !data && state.length !== "absent".length ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token, state);
+    if (!entry) return this.#discard(name);
+    if (id) entry.lease = { id: `${id}`, began: now() - ageMs / 1000 };
+    if (entry.state === "busy" && this.repeatedAt > sent) this.#orphans.add(name, null, sent);
+    if (this.#isOutdated(entry)) return this.release(name, entry).then(() => ({ ...empty("down"), tags: entry.tags }));
+    return entry.isStale && !reader.stale ? withoutValue(entry, shares) : entry;
+  }
+
+  /** @param {string} name @param {unknown} error */
+  async #recover(name, error) {
+    return OTHER_FORMAT.test(`${error}`) ? this.#discard(name) : this.#failed(error);
+  }
+
+  /** Has the lease of a reply released. @param {string} name @param {unknown} reply */
+  #abandon(name, reply) {
+    const [, , token, , id] = Array.isArray(reply) ? reply : [];
+    if (token && !id) this.#orphans.add(name, token);
   }
 
   /** Reads without taking a lease. @param {string} name @param {boolean} hasTags @returns {Promise<Entry>} */
@@ -306,12 +334,61 @@ class Store extends Requests {
     this.#plainUntil = now() + PROBE_INTERVAL;
   }
 
-  /** If one read is refused, the leases of the others are released. @param {string[]} names @param {Reader} reader */
-  readAll(names, reader, shares = false) {
-    const reads = names.map((name) => this.read(name, reader, shares));
+  /** If one read is refused, the leases of the others are released. @param {string[]} names @param {Reader} reader @returns {Promise<Entry[]>} */
+  async readAll(names, reader, shares = false) {
+    const isTroubled = this.isOut || this.isPlain() || !this.backlog.isEmpty || this.backlog.breaker.streaks.size || names.some((name) => this.isResting(name));
+    const batch = !isTroubled && this.#isBatch(names) && (await this.#readBatch(names, reader, shares));
+    const reads = batch || names.map((name) => this.read(name, reader, shares));
+    if (!reads.some((it) => it instanceof Promise)) return /** @type {Entry[]} */ (reads);
     return Promise.all(reads).catch(async (error) => {
       await Promise.allSettled(reads.map(async (read, at) => this.release(names[at], await read)));
       throw error;
+    });
+  }
+
+  /** @param {unknown[]} keys */
+  #isBatch(keys) {
+    return keys.length > 1 && now() >= this.#unbatchedUntil;
+  }
+
+  /**
+   * Sends CACHE.MGET or CACHE.MSET, and returns a reply for each key, or undefined if each needs a command of its own.
+   * @param {string} command @param {Word[]} words @param {number} width The number of words for each key. @param {Word[]} options
+   * @returns {Promise<any[] | undefined>}
+   */
+  async #sendBatch(command, words, width, options) {
+    const pages = [];
+    for (let at = 0; at < words.length; at += BATCH_MAX * width) {
+      const page = words.slice(at, at + BATCH_MAX * width);
+      const request = [command, `${page.length / width}`].concat(/** @type {string[]} */ (page), /** @type {string[]} */ (options));
+      pages.push(command === "CACHE.MGET" ? this.sendRead(request, `${words[0]}`) : this.#driver.send(request));
+    }
+    try {
+      const replies = await this.noted(Promise.all(pages), words[0], this.#settings.requestTimeout);
+      return replies.length > 1 ? replies.flat() : replies[0];
+    } catch (error) {
+      if (!isAnswer(error)) throw error;
+      // The server or the user may lack the command. Or one shard has failed it, while the others have taken their leases.
+      this.#unbatchedUntil = now() + UNBATCHED;
+      if (!isForbidden(error)) this.repeatedAt = now();
+      return undefined;
+    }
+  }
+
+  /** @param {string[]} names @param {Reader} reader @param {boolean} shares @returns {Promise<(Entry | Promise<Entry>)[]>} */
+  async #readBatch(names, reader, shares) {
+    const sent = now();
+    let replies;
+    try {
+      replies = await this.#sendBatch("CACHE.MGET", names, 1, [...this.#lease, ...(shares ? ["SHARE", "0"] : []), ...this.#replyOptions(shares)]);
+    } catch (error) {
+      for (const name of names) this.#orphans.add(name, null, sent);
+      return names.map(() => this.#failed(error));
+    }
+    if (!replies) return names.map((name) => this.read(name, reader, shares, sent));
+    return replies.map((reply, at) => {
+      if (Array.isArray(reply)) return this.#entryOf(names[at], reply, reader, shares, sent);
+      return Buffer.isBuffer(reply) ? (this.#hit(sent, reply, null, HIT) ?? this.#discard(names[at])) : this.#recover(names[at], reply);
     });
   }
 
@@ -410,27 +487,67 @@ class Store extends Requests {
   }
 
   /**
-   * Stores a loaded value. An accepted token proves that the value was still valid when it was sent.
-   * @param {string} name @param {Entry} entry @param {{ttl: number, stale: number}} times @param {string[]} tags
-   * @returns {Promise<Outcome>}
+   * Stores loaded values. An accepted token proves that a value was still valid when it was sent.
+   * @param {Loaded[]} values @param {string[]} tags @returns {Promise<Outcome[]>}
    */
-  async write(name, entry, { ttl, stale }, tags) {
-    const { data, token } = entry;
-    if (!token && tags.length) throw new TagsUnsupported();
+  async write(values, tags) {
+    if (tags.length && values.some(({ entry }) => !entry.token)) throw new TagsUnsupported();
     const sent = now();
-    try {
-      if (!token) await this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(ttl)}`);
-      else if (Number(await this.#set(name, data, { ttl, stale }, tags, ["TOKEN", token])) === 1) entry.validAt = sent;
-      else {
+    const batch = this.#isBatch(values) ? await this.#writeBatches(values, tags) : undefined;
+    const replies = values.map((it) => batch?.get(it) ?? this.#writeOne(it, tags).catch((error) => error));
+    const settled = batch?.size === values.length ? replies : await Promise.all(replies);
+    return values.map(({ name, entry }, at) => {
+      if (settled[at] instanceof Error) {
+        this.warn("A loaded value was not stored", settled[at]);
+        void this.release(name, entry);
+        return "failed";
+      }
+      if (!entry.token) return "stored";
+      if (Number(settled[at]) !== 1) {
         this.count("refusedStores");
         return "refused";
       }
+      entry.validAt = sent;
       return "stored";
-    } catch (error) {
-      this.warn("A loaded value was not stored", error);
-      void this.release(name, entry);
-      return "failed";
+    });
+  }
+
+  /** @param {Loaded} value @param {string[]} tags */
+  #writeOne({ name, entry: { data, token }, times }, tags) {
+    return token ? this.#set(name, data, times, tags, ["TOKEN", token.toString("latin1")]) : this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(times.ttl)}`);
+  }
+
+  /** Returns the replies for the values that it has sent. Those of one command have the same options. @param {Loaded[]} values @param {string[]} tags */
+  async #writeBatches(values, tags) {
+    /** The groups of absent values have negative TTLs. @type {Map<number, Loaded[]>} */
+    const groups = new Map();
+    for (const value of values) {
+      const { data, token } = value.entry;
+      if (!token || (data && data.length > this.#settings.compressAbove)) continue;
+      const id = data ? value.times.ttl : -value.times.ttl;
+      if (!groups.get(id)?.push(value)) groups.set(id, [value]);
     }
+    /** @type {Map<Loaded, unknown>} */
+    const replies = new Map();
+    const send = async (/** @type {Loaded[]} */ group) => {
+      /** @type {Word[]} */
+      const words = [];
+      for (const { name, entry } of group) words.push(name, entry.token?.toString("latin1") ?? "", wordOf(entry.data));
+      const options = this.#storeOptions(group[0].times, !group[0].entry.data, tags);
+      const batch = await this.#sendBatch("CACHE.MSET", words, 3, options).catch((error) => group.map(() => error));
+      batch?.forEach((reply, at) => replies.set(group[at], reply));
+    };
+    await Promise.all([...groups.values()].filter((group) => group.length > 1).map(send));
+    return replies;
+  }
+
+  /** @param {Times} times @param {boolean} isAbsent @param {string[]} tags */
+  #storeOptions({ ttl, stale }, isAbsent, tags) {
+    const options = ["TTL", `${millis(ttl)}`, "JITTER", `${Math.round(this.#settings.jitter * 100)}`];
+    if (stale) options.push("STALE", `${millis(stale)}`);
+    if (isAbsent) options.push("ABSENT");
+    if (tags.length) options.push("TAGS", `${tags.length}`, ...tags);
+    return options;
   }
 
   /**
@@ -456,15 +573,13 @@ class Store extends Requests {
   }
 
   /** @param {string} name @param {Buffer | null} data @param {{ttl: number, stale: number}} times @param {string[]} tags @param {Word[]} token */
-  #set(name, data, { ttl, stale }, tags, token) {
-    const options = [...token, "TTL", `${millis(ttl)}`, "STALE", `${millis(stale)}`, "JITTER", `${Math.round(this.#settings.jitter * 100)}`];
-    if (!data) options.push("ABSENT");
-    if (tags.length) options.push("TAGS", `${tags.length}`, ...tags);
+  #set(name, data, times, tags, token) {
+    const options = [...token, ...this.#storeOptions(times, !data, tags)];
     if (data && data.length > this.#settings.compressAbove && !this.#driver.isInMemory) {
       const packed = compress(data);
       if (packed.length < 0.9 * data.length) return this.request(["EVAL", SET_COMPRESSED, "1", name, packed, ...options], name);
     }
-    return this.#send("CACHE.SET", name, data ?? "", ...options);
+    return this.request(["CACHE.SET", name, wordOf(data), ...options], name);
   }
 
   /** Ends a load whose value is not stored. An old value goes too, because the source has answered with another. @param {string} name @param {Entry} entry */
@@ -496,7 +611,11 @@ class Store extends Requests {
 
   /** @param {Word[]} names */
   async delete(names) {
-    await Promise.all(names.map((name) => this.insist(() => this.requestPatiently(["DEL", name], name))));
+    /** @type {Map<string, Word[]>} */
+    const shards = new Map();
+    for (const name of names) if (!shards.get(this.#driver.shardOf(name))?.push(name)) shards.set(this.#driver.shardOf(name), [name]);
+    const attempt = (/** @type {Word[]} */ keys) => this.noted(Promise.all(keys.map((key) => this.#driver.send(["DEL", key], key))), keys[0], this.deletionTimeout);
+    await Promise.all([...shards.values()].map((keys) => this.insist(() => attempt(keys))));
   }
 
   /** @param {string} scope @param {string[]} names */

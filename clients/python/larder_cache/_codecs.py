@@ -318,6 +318,13 @@ class DefaultCodec(TypedJson):
         text = data.decode()
         if "$" in text and MARK in text:
             return json.loads(text, object_hook=refuse_marker)
+        try:
+            value, end = DECODER.raw_decode(text)
+            if end == len(text):
+                return value
+        except ValueError:
+            pass
+        # Only another program's text has white space around it, and looking for that takes as long as parsing a small value.
         return DECODER.decode(text)
 
 

@@ -84,7 +84,7 @@ class Core:
         """Surrounds a call that bypasses the cache. It may still add tags, and an outer value inherits them."""
         parts = Parts(tags)
         try:
-            with parts.collecting():
+            with parts:
                 yield
         finally:
             self.hand_tags(parts.own)

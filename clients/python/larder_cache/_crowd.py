@@ -7,6 +7,7 @@ A load may have begun before an invalidation, even one by another process. A cal
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from ._options import Settings
@@ -43,10 +44,10 @@ class Crowd:
     # One waiter asks the server for all. The others sleep until the event is set.
     poller: object = None
     event: Any = None
-    seen: Entry = field(default_factory=lambda: Entry("busy"))
+    seen: Entry = field(default_factory=partial(Entry, "busy"))
     # When a load of this process last took or ended a lease, which outdates earlier replies.
     changed_at: float = -math.inf
-    result: Entry = field(default_factory=lambda: Entry("busy"))
+    result: Entry = field(default_factory=partial(Entry, "busy"))
     error: Exception | None = None
     error_parts: Parts | None = None
     error_valid_at: float = -math.inf

@@ -126,10 +126,13 @@ class Leases(BaseCache):
             has_loaded = True
             return default() if callable(default) else default
 
-        value = finish(self._engines.values.get(name, Call(load, ttl or math.inf, 0, (), store.settings.timeout)))
+        call = Call(load, ttl or math.inf, 0, (), store.settings.timeout)
+        value = finish(self._engines.values.get(name, call))
         if has_loaded and not store.is_failing(name) and not store.is_outdated(name) and not store.hides(name):
             # The key now holds a value, even if it was once taken with `add`.
             store.backlog.writes.release_locks([name])
+            if call.outcomes.get(name) == "stored" and now() >= store.plain_until:
+                return value
             # Django's callers expect that a value which was set during the load wins.
             [data] = finish(store.send([("GET", name)]))
             return store.decode(data) if isinstance(data, bytes) and is_value(data) else value

@@ -40,35 +40,33 @@ class PlainValues(Store):
     def hides(self, name: str) -> bool:
         return bool(self.backlog.hidden) and self.backlog.hides(name, None)
 
+    async def read_one(self, name: str, has_tags: bool, takes_stale: bool) -> Entry:
+        if self.backlog.groups or self.backlog.hidden or self.breaker.streaks:
+            return (await self.read([name], has_tags, False, takes_stale))[0]
+        entry = await self.read_value(name, False)
+        return entry.without_value(False) if entry.is_stale and not takes_stale else entry
+
     async def read_server(self, names: Sequence[str], has_tags: bool, shares: bool) -> list[Entry]:
-        [name] = names
+        return [await self.read_value(name, shares) for name in names]
+
+    async def read_value(self, name: str, shares: bool) -> Entry:
         sent = now()
         [data] = await self.send([("GET", name)])
         if isinstance(data, Exception):
-            return [self.failed(data)]
+            return self.failed(data)
         if is_value(data):
-            return [self.hit(sent, data, None) or await self.discard(name)]
-        return [Entry("miss", sent) if sent < self.plain_until else await self.take_lease(name, shares)]
+            return self.hit(sent, data, None) or await self.discard(name)
+        return Entry("miss", sent) if sent < self.plain_until else await self.take_lease(name, shares)
 
     async def take_lease(self, name: str, shares: bool) -> Entry:
         sent = now()
-        [reply] = await self.ask_entries([("CACHE.GET", name, *self.read_options(shares))], shares)
+        [reply] = await self.ask_entries([name], self.read_options(shares), shares)
         if is_unknown(reply):
             self.fall_back()
             return Entry("miss", sent)
         if says(reply, "not a cache entry"):  # The value has just arrived.
             return Entry("busy")
-        if isinstance(reply, Exception):
-            return await self.recover(name, reply, False, sent)
-        state, value, token, *lease = reply
-        entry = (
-            Entry(state.decode(), sent, token=token)
-            if state in (b"miss", b"busy")
-            else self.hit(sent, value, token, state)
-        )
-        if not entry:
-            return await self.discard(name)
-        return entry.with_lease(*lease) if lease else entry
+        return await self.entry_of(name, reply, False, sent)
 
     def encode(self, value: Any) -> bytes:
         data: object = self.settings.codec.dumps(value)

@@ -22,7 +22,7 @@ from ._globs import escaped
 from ._lifetime import Lifetime
 from ._loading import TOO_LATE, Call, checked_tags
 from ._local import Local, tag_changes
-from ._miss import Miss
+from ._miss import Miss, load_first
 from ._options import CacheError, CacheTimeout
 from ._parts import builders
 from ._refreshes import Refreshes
@@ -122,7 +122,7 @@ class Engine(Core):
     async def get(self, key: Key, call: Call) -> Any:
         self.check_open()
         name = self.name(key)
-        if self.store.hides(name):
+        if self.store.backlog.hidden and self.store.hides(name):
             return (await self.load_aside(call, {name: key}))[name]
         if self.local and (kept := await self.kept(self.local, name, call.lifetime.ttl)):
             self.store.count("hits")
@@ -151,11 +151,14 @@ class Engine(Core):
                 return self.store.decode(self.handed(flight.entry, call.tags).data)
 
         try:
-            entry = flight.entry = (await self.store.read((name,), bool(call.tags), False, call.lifetime.stale > 0))[0]
+            entry = flight.entry = await self.store.read_one(name, bool(call.tags), call.lifetime.stale > 0)
         finally:
             self.detach(name, flight)
             if flight.event:
                 flight.event.set()
+        is_leased = entry.state == "miss" and entry.token and not self.outage
+        if is_leased and (loaded := await load_first(self, call, name, key, entry)):
+            return self.handed(loaded, call.tags).value
         if entry.is_stale:
             entry = (await self.check_refreshes({name: entry}, call))[name]
         if entry.token:

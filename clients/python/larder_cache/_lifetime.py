@@ -17,10 +17,11 @@ class Times(NamedTuple):
 
 
 def seconds(time: Any, name: str) -> float:
+    if type(time) is int or type(time) is float:
+        return time
     if isinstance(time, timedelta):
         return time.total_seconds()
-    # The first two types spare each hit the slow check of an abstract class.
-    if not isinstance(time, (int, float, Real)) and not hasattr(time, "__float__"):
+    if not isinstance(time, Real) and not hasattr(time, "__float__"):
         raise TypeError(f"{name} must be a number of seconds or a timedelta, not {type(time).__name__}")
     return float(time)
 

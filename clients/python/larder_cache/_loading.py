@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext
 from contextvars import ContextVar
 from dataclasses import replace
 from typing import Any
@@ -23,7 +22,7 @@ current: ContextVar["Load | None"] = ContextVar("larder_cache.load", default=Non
 def outer_loads() -> list["Load"]:
     """The running loads on whose behalf this code runs, innermost first."""
     load = current.get()
-    return [it for it in (load, *load.outer) if not it.done.is_set()] if load else []
+    return [it for it in (load, *load.outer) if not it.is_done] if load else []
 
 
 def checked_tags(tags: Sequence[str]) -> Sequence[str]:
@@ -65,27 +64,48 @@ class Load:
         crowds: dict[str, Crowd],
     ) -> None:
         self.engine, self.store, self.call, self.keys, self.entries = engine, engine.store, call, keys, entries
-        self.outer, self.parts, self.done = outer_loads(), Parts(call.tags), engine.runtime.event()
-        self.waited = now() - call.began
+        self.outer = outer_loads()
+        self.parts = Parts(call.tags)
+        self.is_done = False
+        self.done: Any = None
+        self.renewal: Any = None
+        created = now()
+        self.waited = created - call.began
         self.permits = engine.fallback_loads
         self.has_permit = False
-        self.slots, self.has_slot = (engine.limited_with or engine).load_slots, False
+        self.slots = (engine.limited_with or engine).load_slots
+        self.has_slot = False
         self.shares_error = not call.is_batch
         self.is_background = False
         self.cancel_in: Callable[[float], Any] | None = None
         self.cancellation: Any = None
-        self.places = {
-            name: (crowds[name], Running(it, self.cancel_unless_wanted, now())) for name, it in entries.items()
-        }
-        for crowd, running in self.places.values():
-            crowd.loads.append(running)
+        self.places: dict[str, tuple[Crowd, Running]] = {}
+        # One pass finds out what the later steps need to know of the entries.
+        self.is_further = not call.is_warming
+        self.has_token = self.has_shared_lease = self.is_fallback = self.is_down = False
+        for name, entry in entries.items():
+            running = Running(entry, self.cancel_unless_wanted, created)
+            self.places[name] = crowds[name], running
+            crowds[name].loads.append(running)
+            self.is_further &= entry.state == "busy"
+            self.has_token |= bool(entry.token)
+            self.has_shared_lease |= bool(entry.lease)
+            self.is_fallback |= bool(entry.lease) or entry.state in ("busy", "down")
+            self.is_down |= entry.state == "down" and not entry.is_full
+
+    def end_event(self) -> Any:
+        """Returns an event that is set when the load has ended. Few loads need one."""
+        with self.engine.lock:
+            event = self.done = self.done or self.engine.runtime.event()
+        if self.is_done:
+            event.set()
+        return event
 
     async def values(self) -> dict[str, Entry]:
         """Returns the loaded entries, or the cached ones if a refresh fails."""
         try:
-            is_further = not self.call.is_warming and all(it.state == "busy" for it in self.entries.values())
             loaded = await self.engine.runtime.within(
-                self.run(), self.call.deadline, self.stored_by_others if is_further else None
+                self.run(), self.call.deadline, self.stored_by_others if self.is_further else None
             )
             if loaded is None:
                 raise CacheTimeout(TOO_LATE)
@@ -150,8 +170,14 @@ class Load:
         if self.is_background and self.cancel_in:
             self.cancellation = self.cancel_in(self.store.settings.max_load_time)
         try:
-            await self.prepare()
-            loaded = self.arrived_meanwhile() or await self.load_and_store()
+            if self.has_token:
+                # The owner of a shared lease may have died, and that lease may be about to end.
+                delay = 0 if self.has_shared_lease else self.store.settings.lease / 3
+                self.renewal = self.engine.runtime.spawn_later(delay, self.renew)
+            if self.is_down or self.slots:
+                await self.wait_for_turn()
+                loaded = self.arrived_meanwhile()
+            loaded = loaded or await self.load_and_store()
             return loaded
         except BaseException as error:
             self.keep()
@@ -170,7 +196,11 @@ class Load:
             await self.store.release(self.entries)
             raise
         finally:
-            self.done.set()
+            self.is_done = True
+            if self.done:
+                self.done.set()
+            if self.renewal:
+                self.renewal.cancel()
             self.publish(loaded)
             if self.has_permit:
                 self.permits.release()
@@ -178,13 +208,14 @@ class Load:
                 self.slots.release()
             current.reset(context)
 
-    async def prepare(self) -> None:
+    async def renew(self) -> None:
+        await self.store.renew(self.entries, self.end_event())
+
+    async def wait_for_turn(self) -> None:
         runtime, entries = self.engine.runtime, self.entries.values()
-        if any(entry.token for entry in entries):
-            runtime.spawn(self.store.renew(self.entries, self.done))
         # A nested load takes no permit, because the outer loads might hold them all.
         is_limited = not any(load.has_slot for load in self.outer)
-        if is_limited and self.is_down() and not any(load.has_permit for load in (self, *self.outer)):
+        if is_limited and self.is_down and not any(load.has_permit for load in (self, *self.outer)):
             self.has_permit = await runtime.acquire(self.permits, self.call.deadline)
             if not self.has_permit:
                 self.shares_error = False
@@ -203,9 +234,6 @@ class Load:
                 self.shares_error = False
                 raise CacheTimeout("'max_loads' loads are already running")
 
-    def is_down(self) -> bool:
-        return any(entry.state == "down" and not entry.is_full for entry in self.entries.values())
-
     def arrived_meanwhile(self) -> dict[str, Entry]:
         """The loads of one key may have queued up behind `max_loads`, and only the first must run."""
         results = {name: crowd.result for name, (crowd, _) in self.places.items()}
@@ -219,49 +247,49 @@ class Load:
         return {name: replace(entry, value=self.store.decode(entry.data)) for name, entry in results.items()}
 
     async def load_and_store(self) -> dict[str, Entry]:
-        call, store, began, loaded = self.call, self.store, now(), {}
+        call, store = self.call, self.store
+        began = now()
         store.count("loads")
-        if any(entry.lease or entry.state in ("busy", "down") for entry in self.entries.values()):
+        if self.is_fallback:
             store.count("fallbacks")
         for _, running in self.places.values():
             running.began = began
         keys = {name: self.keys[name] for name in self.entries}
-        is_cut_off = self.is_down() and any(map(store.is_failing, keys))
-        async with (
-            as_request(store.settings.around_refresh, isinstance(store.runtime, Tasks))
-            if self.is_background
-            else nullcontext()
-        ):
-            with self.parts.collecting():
+        is_cut_off = self.is_down and any(map(store.is_failing, keys))
+        if self.is_background:
+            async with as_request(store.settings.around_refresh, isinstance(store.runtime, Tasks)):
+                with self.parts:
+                    values, is_newest = await self.engine.fetch(call.loader, keys, call.is_batch, is_cut_off)
+        else:
+            with self.parts:
                 values, is_newest = await self.engine.fetch(call.loader, keys, call.is_batch, is_cut_off)
         self.keep()
-        own_tags = self.engine.scoped(self.parts.own)
-        times, all_tags = {}, [*own_tags, *self.parts.inherited]
-        for name, entry in self.entries.items():
+        return await self.store_values(values, began, is_newest)
+
+    async def store_values(self, values: dict[str, Any], began: float, is_newest: bool) -> dict[str, Entry]:
+        call, store = self.call, self.store
+        own_tags = self.engine.scoped(self.parts.own) if self.parts.own else []
+        all_tags = [*own_tags, *self.parts.inherited]
+        tags = all_tags and store.tags_to_store(own_tags, self.parts.inherited, self.entries.values())
+        is_cacheable = store.accepts_tags(tags)
+        loaded, storable, declined, times = {}, {}, {}, {}
+        for name, old in self.entries.items():
             data = store.encode(values[name])
-            if chosen := call.lifetime.of(values[name]):
-                times[name] = chosen
-            loaded[name] = replace(
-                entry,
-                state="hit",
-                valid_at=began,
-                data=data,
-                value=store.decode(data),
-                is_stale=False,
-                tags=all_tags,
-                fresh_until=now() + chosen.ttl if chosen else -math.inf,
+            entry = loaded[name] = Entry(
+                "hit", began, data, old.token, store.decode(data), lease=old.lease, tags=all_tags
             )
-        if not store.accepts_tags(tags := store.tags_to_store(own_tags, self.parts.inherited, self.entries.values())):
-            times = {}
-        await store.decline({name: entry for name, entry in self.entries.items() if name not in times})
-        # A miss has no token only on a server without leases.
-        storable = {
-            name: it
-            for name, it in loaded.items()
-            if name in times and (it.token or self.entries[name].state == "miss")
-        }
-        for name in times:
-            call.outcomes[name] = "failed" if self.entries[name].state == "down" else "refused"
+            chosen = call.lifetime.of(values[name])
+            entry.fresh_until = now() + chosen.ttl if chosen else -math.inf
+            if not chosen or not is_cacheable:
+                declined[name] = old
+                continue
+            times[name] = chosen
+            call.outcomes[name] = "failed" if old.state == "down" else "refused"
+            # A miss has no token only on a server without leases.
+            if old.token or old.state == "miss":
+                storable[name] = entry
+        if declined:
+            await store.decline(declined)
         # A load from before a failed invalidation still has its lease.
         if is_newest and not (all_tags and store.backlog.has_any_tag(all_tags)):
             call.outcomes |= await store.write(storable, times, tags)

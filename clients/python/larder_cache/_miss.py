@@ -16,6 +16,24 @@ from ._store import Entry
 SLOW = "A load took longer than 'max_wait' (%g s), so waiting processes load too. Raise that option if your loads are this slow."
 
 
+async def load_first(engine: Core, call: Call, name: str, key: Any, entry: Entry) -> Entry | None:
+    """The usual miss, which needs no rules for waiting: the call owns the lease. Returns None if the key has a crowd here."""
+    with engine.lock:
+        if name in engine.crowds:
+            return None
+        crowd = engine.crowds[name] = Crowd(calls={call: call.began}, changed_at=now())
+        load = Load(engine, call, {name: key}, {name: entry}, {name: crowd})
+    try:
+        engine.store.count("misses")
+        engine.hand_tags(call.tags)
+        return (await load.values())[name]
+    finally:
+        with engine.lock:
+            del crowd.calls[call]
+            for running in crowd.loads:
+                running.cancel_unless_wanted()
+
+
 class Miss:
     def __init__(self, engine: Core, refreshes: Refreshes, call: Call, keys: dict[str, Any]) -> None:
         self.engine, self.store, self.runtime, self.call, self.keys = engine, engine.store, engine.runtime, call, keys

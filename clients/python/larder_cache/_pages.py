@@ -216,7 +216,7 @@ class Visit:
         self.request._larder_visits = (*self.outer, self)
         self.inputs.watch()
         try:
-            with self.parts.collecting():
+            with self.parts:
                 yield
         finally:
             self.request._larder_visits = self.outer
@@ -257,7 +257,7 @@ class Visit:
         def guarded_render() -> Any:
             restore()
             try:
-                with self.guarding(), self.parts.collecting():
+                with self.guarding(), self.parts:
                     return render()
             except Exception as error:  # noqa: BLE001 - it is raised again unless there is an old page
                 return self.old_page(error)
@@ -265,7 +265,7 @@ class Visit:
         async def guarded_async_render() -> Any:
             restore()
             try:
-                with self.guarding(is_async=True), self.parts.collecting():
+                with self.guarding(is_async=True), self.parts:
                     return await render()
             except Exception as error:  # noqa: BLE001 - it is raised again unless there is an old page
                 return self.old_page(error)

@@ -1,7 +1,6 @@
 """Collects the tags of a value or a page while it is being built, so that it inherits those of the cached values that it reads."""
 
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from contextvars import ContextVar
 
 
@@ -9,18 +8,19 @@ class Parts:
     """`own` tags get the scope of their cache. `inherited` ones have that of the part's."""
 
     def __init__(self, own: Iterable[str]) -> None:
-        self.own, self.inherited = list(own), set[str]()
+        self.own = list(own)
+        self.inherited: set[str] = set()
         self.is_open = False
 
-    @contextmanager
-    def collecting(self) -> Iterator[None]:
-        self.is_open, context = True, stack.set((self, *builders()))
-        try:
-            yield
-        finally:
-            # A task that a loader has started keeps the context.
-            self.is_open = False
-            stack.reset(context)
+    def __enter__(self) -> None:
+        """Collects the tags of what is read within the block."""
+        self.context = stack.set((self, *builders()))
+        self.is_open = True
+
+    def __exit__(self, *_: object) -> None:
+        # A task that a loader has started keeps the context.
+        self.is_open = False
+        stack.reset(self.context)
 
 
 stack: ContextVar[tuple[Parts, ...]] = ContextVar("larder_cache.parts", default=())

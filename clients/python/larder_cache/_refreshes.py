@@ -57,6 +57,6 @@ class Refreshes:
         """Waits for the running refreshes, and then cancels them. A thread cannot be cancelled, and goes on."""
         runtime, loads = self.engine.runtime, list(self.running)
         for load in loads:
-            await runtime.wait(load.done, deadline)
+            await runtime.wait(load.end_event(), deadline)
         for load in [it for it in loads if it.cancel()]:
-            await runtime.wait(load.done, now() + self.settings.timeout)
+            await runtime.wait(load.end_event(), now() + self.settings.timeout)

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from importlib import import_module
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
@@ -75,11 +76,10 @@ class Requests:
     def shard_of(self, name: Any) -> str:
         if not self.is_cluster:
             return ONLY_SHARD
-        try:
+        # The client may have no map of the slots yet.
+        with suppress(*self.errors, AttributeError):
             return str(self.runtime.client.get_node_from_key(name).name)
-        except (*self.errors, AttributeError):
-            # The client has no map of the slots yet.
-            return ONLY_SHARD
+        return ONLY_SHARD
 
     def is_paused(self, name: str) -> bool:
         """Whether a read must leave the server alone."""
@@ -146,13 +146,12 @@ class Requests:
 
     def note(self, shard: str, sent: float, reply: object) -> None:
         """Records what has become of a request."""
-        if isinstance(reply, Exception) and self.is_pool_full(reply):
-            return
-        self.backlog.is_cut_off = isinstance(reply, Exception) and self.is_outage(reply)
-        if self.backlog.is_cut_off:
-            self.breaker.note_failure(shard, sent)
-        else:
+        if not isinstance(reply, Exception) or not (self.is_outage(reply) or self.is_pool_full(reply)):
+            self.backlog.is_cut_off = False
             self.breaker.note_answer(shard, sent)
+        elif self.is_outage(reply):
+            self.backlog.is_cut_off = True
+            self.breaker.note_failure(shard, sent)
 
     async def send_again(
         self, commands: Sequence[Command], patience: float | None, sent: float, error: Exception

@@ -11,6 +11,7 @@ import asyncio
 import functools
 import inspect
 import logging
+import os
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
@@ -20,6 +21,7 @@ from typing import Any, TypeVar
 
 from ._bounded import bounded, disconnect_copies
 from ._options import Settings
+from ._timers import Timer, Timers
 
 T = TypeVar("T")
 Work = Coroutine[Any, Any, T]
@@ -34,6 +36,9 @@ now = (
     else functools.partial(time.perf_counter)
 )
 log = logging.getLogger("larder_cache")
+timers = Timers(now)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=timers.reset)
 
 
 def finish(work: Work[T]) -> T:
@@ -77,7 +82,7 @@ class Threads:
         return threading.Semaphore(permits)
 
     async def send(self, commands: Sequence[Command], patience: float | None) -> Any:
-        client = self.client_for(patience)
+        client = self.clients.get(patience) or self.client_for(patience)
         if len(commands) > 1:
             return pipeline(client, commands)
         return [client.execute_command(*commands[0], NEVER_DECODE=True)]
@@ -113,6 +118,9 @@ class Threads:
         threading.Thread(
             target=lambda: context.run(finish, work) if context else finish(work), name="larder-cache", daemon=True
         ).start()
+
+    def spawn_later(self, seconds: float, work: Callable[[], Work[None]]) -> Timer:
+        return timers.start(seconds, lambda: self.spawn(work()))
 
     async def within(self, work: Work[T], deadline: float, alternative: Alternative[T] | None) -> T | None:
         """Runs to the end on this thread, because a loader may use the thread's database connection."""
@@ -219,6 +227,9 @@ class Tasks:
         self.tasks.add(task)
         task.add_done_callback(self.tasks.discard)
         return task
+
+    def spawn_later(self, seconds: float, work: Callable[[], Work[None]]) -> asyncio.TimerHandle:
+        return asyncio.get_running_loop().call_later(seconds, lambda: self.spawn(work()))
 
     async def within(self, work: Work[T], deadline: float, alternative: Alternative[T] | None) -> T | None:
         """Returns None at the deadline, or an earlier result of the alternative. The work outlives that and a cancellation, because others may wait for it."""

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
+from itertools import chain
 from typing import Any, Literal
 
 from ._codecs import TypedJson
@@ -39,11 +40,16 @@ WARNING_INTERVAL = 10
 TAGS_MAX = 1024
 SERVER_LEASE = 10
 RESTS_MAX = 10_000
+# One command with more keys would hold the server up for other clients.
+BATCH_MAX = 250
+# After a refused batch, each key gets a command of its own for this long.
+UNBATCHED = 60
 # After a value of this size, a cache asks for compressed values, which another process may have stored.
 LARGE = 16 << 10
 LZ4_EXPANSION_MAX = 256
 HAS_LZ4 = find_spec("lz4") is not None
 DETAILS = ("DETAILS", "LZ4" if HAS_LZ4 else "PLAIN")
+NO_LEASE = ("LEASE", 0)
 # CACHE.SET has no option for this. Byte 3 of an entry tells the server and the Rust client that its value is an LZ4 block.
 SET_COMPRESSED = """
 local stored = redis.call('CACHE.SET', KEYS[1], unpack(ARGV))
@@ -113,6 +119,11 @@ def scoped_tags(scope: str, tags: Iterable[str]) -> list[str]:
     return names
 
 
+def lacks_details(reply: Any) -> bool:
+    """Only the details tell whether the record of an absent value is stale. With a token, it counts as stale."""
+    return type(reply) is list and reply[0] == b"absent" and not reply[2]
+
+
 def refuse_shared(error: Exception) -> None:
     if says(error, SHARED):
         raise CacheError(
@@ -125,6 +136,8 @@ class Store(Requests):
         super().__init__(runtime, settings)
         self.lease: Command = () if settings.lease == SERVER_LEASE else ("LEASE", millis(settings.lease))
         self.plain_until = self.quiet_until = -math.inf
+        # A cluster's node takes only the keys of one slot in a command.
+        self.unbatched_until = math.inf if self.is_cluster or is_in_memory(runtime.client) else -math.inf
         self.compress_above = None if is_in_memory(runtime.client) else settings.compress_above
         # The details cost a hit a tenth more, so a cache asks for them only once it has a use for them.
         self.keeps_copies = bool(settings.local_ttl or settings.outage_ttl)
@@ -203,22 +216,57 @@ class Store(Requests):
     def read_options(self, shares: bool) -> Command:
         return (*self.lease, "SHARE", 0) if shares else self.lease
 
-    async def ask_entries(self, commands: list[Command], shares: bool = False) -> list[Any]:
-        """Sends CACHE.GET. The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process."""
-        if shares or builders() or self.keeps_copies or self.backlog.groups:
-            return await self.send([(*it, *DETAILS, "WITHTAGS") for it in commands])
-        if self.wants_details:
-            return await self.send([(*it, *DETAILS) for it in commands])
-        replies = await self.send(commands)
-        # Only the details tell whether the record of an absent value is stale.
-        again = [
-            at for at, reply in enumerate(replies) if type(reply) is list and reply[0] == b"absent" and not reply[2]
-        ]
-        if again:
+    async def send_batch(self, name: str, parts: list[Command], options: Command) -> list[Any] | None:
+        """Sends CACHE.MGET or CACHE.MSET, and returns a reply for each key's words. None means that each key needs a command of its own."""
+        if len(parts) < 2 or now() < self.unbatched_until:
+            return None
+        pages = [parts[at : at + BATCH_MAX] for at in range(0, len(parts), BATCH_MAX)]
+        replies = await self.send([(name, len(page), *chain.from_iterable(page), *options) for page in pages])
+        if not (error := next((it for it in replies if isinstance(it, Exception)), None)):
+            return list(chain.from_iterable(replies))
+        if self.is_outage(error):
+            return [error] * len(parts)
+        # The server or the user may lack the command. Or one shard has failed it, while the others have taken their leases.
+        self.unbatched_until = now() + UNBATCHED
+        if not self.is_forbidden(error):
+            self.repeated_at = now()
+        return None
+
+    async def ask_entries(self, names: Sequence[str], options: Command, shares: bool = False) -> list[Any]:
+        """Returns the replies of CACHE.GET, or in a batch only the value of a plain hit.
+
+        The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process.
+        """
+        has_details = True
+        if shares or self.keeps_copies or self.backlog.groups or builders():
+            options = (*options, *DETAILS, "WITHTAGS")
+        elif has_details := self.wants_details:
+            options = (*options, *DETAILS)
+        replies = await self.send_batch("CACHE.MGET", [(it,) for it in names], options) if len(names) > 1 else None
+        replies = replies or await self.send([("CACHE.GET", name, *options) for name in names])
+        if not has_details and (again := [at for at, it in enumerate(replies) if lacks_details(it)]):
             self.wants_details = True
-            for at, reply in zip(again, await self.send([(*commands[at], *DETAILS) for at in again])):
+            for at, reply in zip(again, await self.ask_entries([names[at] for at in again], options)):
                 replies[at] = reply
         return replies
+
+    async def read_one(self, name: str, has_tags: bool, takes_stale: bool) -> Entry:
+        """Does what `read` does. A usual hit takes few steps here, because each costs it a percent."""
+        backlog, sent = self.backlog, now()
+        is_troubled = backlog.groups or backlog.hidden or self.breaker.streaks or self.is_out or name in self.rests
+        if not (is_troubled or self.wants_details or sent < self.plain_until or builders()):
+            try:
+                [reply] = await self.send([("CACHE.GET", name, *self.lease)])
+                if type(reply) is list and reply[0] == b"hit":
+                    return self.hit(sent, reply[1], reply[2], b"hit") or await self.discard(name)
+                if not lacks_details(reply):
+                    entry = await self.entry_of(name, reply, has_tags, sent)
+                    return entry.without_value(False) if entry.is_stale and not takes_stale else entry
+            except BaseException as error:
+                self.abandon([name], sent, error)
+                raise
+            self.wants_details = True
+        return (await self.read([name], has_tags, False, takes_stale))[0]
 
     async def read(
         self, names: Sequence[str], has_tags: bool, shares: bool = False, takes_stale: bool = True
@@ -251,29 +299,46 @@ class Store(Requests):
         entries, options = [], self.read_options(True) if shares else self.lease
         # Taking a lease only to release it would turn each read of a resting key into two writes.
         resting = set(filter(self.is_resting, names)) if self.rests and not shares else ()
-        commands: list[Command] = [
-            ("CACHE.GET", name, *(("LEASE", 0) if name in resting else options)) for name in names
-        ]
         try:
-            for name, reply in zip(names, await self.ask_entries(commands, shares)):
-                if isinstance(reply, Exception):
-                    entries.append(await self.recover(name, reply, has_tags, sent))
+            if resting:
+                others = [it for it in names if it not in resting]
+                found = dict(zip(others, await self.ask_entries(others, options)))
+                found.update(zip(resting, await self.ask_entries(list(resting), NO_LEASE)))
+                replies = [found[it] for it in names]
+            else:
+                replies = await self.ask_entries(names, options, shares)
+            for name, reply in zip(names, replies):
+                if type(reply) is bytes:
+                    entries.append(self.hit(sent, reply, None, b"hit") or await self.discard(name))
                     continue
-                if reply[0] in (b"miss", b"busy"):
-                    # After "busy", the caller asks again, and can then get the lease.
-                    entry = Entry("busy" if name in resting else reply[0].decode(), sent, token=reply[2])
-                else:
-                    entry = self.hit(sent, reply[1], reply[2], reply[0]) or await self.discard(name)
-                if entry.state == "busy" and self.repeated_at > sent:
-                    self.orphans.add(Orphan(name, None, sent))
-                entries.append(entry.with_lease(*reply[3:]) if shares and len(reply) > 3 else entry)
+                entry = await self.entry_of(name, reply, has_tags, sent)
+                # After "busy", the caller asks again, and can then get the lease.
+                entries.append(Entry("busy", sent) if name in resting and entry.state == "miss" else entry)
         except BaseException as error:
-            # A refused read of a single key has taken no lease.
-            if len(names) > 1 or not isinstance(error, CacheError):
-                for name in names:
-                    self.orphans.add(Orphan(name, None, sent))
+            self.abandon(names, sent, error)
             raise
         return entries
+
+    async def entry_of(self, name: str, reply: Any, has_tags: bool, sent: float) -> Entry:
+        """Takes a reply of CACHE.GET."""
+        if isinstance(reply, Exception):
+            return await self.recover(name, reply, has_tags, sent)
+        state, value, token, *lease = reply
+        if state == b"miss":
+            return Entry("miss", sent, None, token)
+        if state != b"busy":
+            entry = self.hit(sent, value, token, state) or await self.discard(name)
+        else:
+            entry = Entry("busy", sent, None, token)
+            if self.repeated_at > sent:
+                self.orphans.add(Orphan(name, None, sent))
+        return entry.with_lease(*lease) if lease else entry
+
+    def abandon(self, names: Sequence[str], sent: float, error: BaseException) -> None:
+        """Has the leases of an interrupted read released. A refused read of a single key has taken none."""
+        if len(names) > 1 or not isinstance(error, CacheError):
+            for name in names:
+                self.orphans.add(Orphan(name, None, sent))
 
     async def peek(self, name: str) -> Entry:
         """Reads without taking a lease."""
@@ -282,7 +347,7 @@ class Store(Requests):
         sent = now()
         if sent < self.plain_until:
             return (await self.read_plain([name]))[0]
-        [reply] = await self.ask_entries([("CACHE.GET", name, "LEASE", 0)])
+        [reply] = await self.ask_entries([name], NO_LEASE)
         if is_unknown(reply):
             self.fall_back()
             return (await self.read_plain([name]))[0]
@@ -412,14 +477,23 @@ class Store(Requests):
     def set_command(
         self, name: str, data: bytes | None, ttl: float, stale: float, tags: Sequence[str], token: Command
     ) -> Command:
-        times = ("TTL", millis(ttl), "STALE", millis(stale), "JITTER", round(self.settings.jitter * 100))
-        absent = ("ABSENT",) if data is None else ()
-        tagged: Command = ("TAGS", len(tags), *tags) if tags else ()
-        if data and self.compress_above is not None and len(data) > self.compress_above:
+        options = (*token, *self.store_options(ttl, stale, data is None, tags))
+        if data and self.is_large(data):
             packed = import_module("lz4.block").compress(data)
             if len(packed) < 0.9 * len(data):
-                return ("EVAL", SET_COMPRESSED, 1, name, packed, *token, *times, *tagged)
-        return ("CACHE.SET", name, data or b"", *token, *times, *absent, *tagged)
+                return ("EVAL", SET_COMPRESSED, 1, name, packed, *options)
+        return ("CACHE.SET", name, data or b"", *options)
+
+    def is_large(self, data: bytes | None) -> bool:
+        return self.compress_above is not None and len(data or b"") > self.compress_above
+
+    def store_options(self, ttl: float, stale: float, is_absent: bool, tags: Sequence[str]) -> Command:
+        options: Command = (b"TTL", millis(ttl), b"JITTER", round(self.settings.jitter * 100))
+        if stale:
+            options += ("STALE", millis(stale))
+        if is_absent:
+            options += ("ABSENT",)
+        return (*options, "TAGS", len(tags), *tags) if tags else options
 
     async def put(
         self, values: Mapping[str, Any], lifetime: Lifetime, tags: Sequence[str], condition: Command = ()
@@ -466,10 +540,14 @@ class Store(Requests):
         self, entries: dict[str, Entry], times: Mapping[str, Times], tags: Sequence[str]
     ) -> dict[str, Outcome]:
         """Stores loaded values. An accepted token proves that the value was still valid when it was sent."""
-        commands = [self.write_command(name, entry, *times[name], tags) for name, entry in entries.items()]
         sent, unstored = now(), {}
+        replies = await self.write_batches(entries, times, tags) if len(entries) > 1 else {}
+        if singles := [name for name in entries if name not in replies]:
+            commands = [self.write_command(name, entries[name], *times[name], tags) for name in singles]
+            replies.update(zip(singles, await self.send(commands)))
         outcomes: dict[str, Outcome] = dict.fromkeys(entries, "stored")
-        for (name, entry), reply in zip(entries.items(), await self.send(commands)):
+        for name, entry in entries.items():
+            reply = replies[name]
             if isinstance(reply, Exception):
                 self.warn("A loaded value was not stored", reply)
                 unstored[name], outcomes[name] = entry, "failed"
@@ -478,8 +556,24 @@ class Store(Requests):
             elif entry.token:
                 self.count("refused_stores")
                 outcomes[name] = "refused"
-        await self.release(unstored)
+        if unstored:
+            await self.release(unstored)
         return outcomes
+
+    async def write_batches(
+        self, entries: dict[str, Entry], times: Mapping[str, Times], tags: Sequence[str]
+    ) -> dict[str, Any]:
+        """Returns the replies for the keys that it has sent. Those of one command have the same options."""
+        groups: dict[tuple[Times, bool], list[Command]] = {}
+        for name, entry in entries.items():
+            if entry.token and not self.is_large(entry.data):
+                groups.setdefault((times[name], entry.data is None), []).append((name, entry.token, entry.data or b""))
+        replies: dict[Any, Any] = {}
+        # With a TTL for each value, one pipeline takes fewer round trips.
+        for (chosen, is_absent), parts in groups.items() if len(groups) <= 2 else ():
+            batch = await self.send_batch("CACHE.MSET", parts, self.store_options(*chosen, is_absent, tags))
+            replies.update(zip((it[0] for it in parts), batch or ()))
+        return replies
 
     async def decline(self, entries: dict[str, Entry]) -> None:
         """Ends loads whose values are not stored. An old value goes too, because the source has answered with another."""
@@ -496,16 +590,14 @@ class Store(Requests):
         """Extends the leases until the event `loaded` is set, or they have ended."""
         lease, end = self.settings.lease, now() + self.settings.max_load_time
         commands = [("CACHE.EXTEND", name, it.token, millis(lease)) for name, it in entries.items() if it.token]
-        if any(entry.lease for entry in entries.values()):
-            # The owner may have died, and its lease may be about to end.
-            await self.send(commands)
-        while not await self.runtime.wait(loaded, now() + lease / 3) and now() < end:
+        while not loaded.is_set() and now() < end:
             replies = await self.send(commands)
             if not any(replies):
                 return
             for reply in replies:
                 if isinstance(reply, Exception):
                     self.warn("A lease was not extended", reply)
+            await self.runtime.wait(loaded, now() + lease / 3)
 
     async def delete(self, names: Sequence[str], began: float | None = None) -> int:
         """Returns the number of deleted keys. `began` is the start of an attempt by other means."""

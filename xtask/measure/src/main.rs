@@ -8,6 +8,7 @@ mod failover;
 mod forward_cost;
 mod hit_ratio;
 mod json;
+mod libraries;
 mod memcached;
 mod memory;
 mod neighbours;
@@ -53,6 +54,8 @@ enum Task {
     Instructions(compare::instructions::Args),
     /// CPU time of JSON commands, or the memory of documents.
     JsonCosts(json::Args),
+    /// CPU time of the Python and Node libraries beside their plain clients.
+    Libraries(libraries::Args),
     /// CPU time per request and memory per item beside memcached.
     MemcachedCosts(memcached::Args),
     /// Resident bytes per key beside the peers.
@@ -105,6 +108,7 @@ fn main() -> Result<()> {
         Task::HitRatio(args) => hit_ratio::run(&args),
         Task::Instructions(args) => compare::instructions::run(&args),
         Task::JsonCosts(args) => json::run(&args),
+        Task::Libraries(args) => libraries::run(&args),
         Task::MemcachedCosts(args) => memcached::run(&args),
         Task::Memory(args) => memory::run(&args),
         Task::Neighbours(args) => neighbours::run(&args),
