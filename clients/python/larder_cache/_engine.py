@@ -4,6 +4,7 @@ A caller may join a request that began before an invalidation, even one by anoth
 only if `Entry.valid_at` is later than the start of its own call. Otherwise it shares the next request, which is new enough.
 """
 
+import asyncio
 import functools
 import itertools
 import math
@@ -29,6 +30,7 @@ from ._refreshes import Refreshes
 from ._replicas import Replicas
 from ._requests import KNOWN_OUTAGE
 from ._runtime import Command, Threads, Work, finish, log, now
+from ._sessions import watch_sessions
 from ._store import Entry, Outcome, Store, refuse_shared
 from ._writes import Since
 
@@ -61,6 +63,7 @@ class Engine(Core):
         self.replicas = Replicas(replicas, store, self.scope) if replicas else None
         store.backlog.join(self)
         engines.add(self)
+        watch_sessions()
 
     def reset(self) -> None:
         super().reset()
@@ -437,28 +440,55 @@ class Engine(Core):
             raise CacheError(f"the cache is closed, but some of its invalidations have not succeeded: {fate}")
 
     def repeat_after_transactions(self, group: Group, items: Sequence[str]) -> None:
-        """Until a transaction commits, other callers still load the old rows. The frameworks have transactions only on threads."""
-        if items and isinstance(self.runtime, Threads):
-            for after in open_transactions():
-                after(
-                    functools.partial(
-                        self.repeat, group, items, self.store.backlog.writes.since(is_in_transaction=True)
-                    )
-                )
-            if is_open := django_transaction():
-                self.store.backlog.hide(group, items, is_open)
+        """Until a transaction commits, other callers still load the old rows."""
+        has_threads = isinstance(self.runtime, Threads)
+        for repetitions in open_transactions(has_threads) if items else ():
+            since = self.store.backlog.writes.since(is_in_transaction=True)
+            if has_threads:
+                repeat = functools.partial(self.repeat_now, group)
+            else:
+                # The other tasks of this thread do not see the transaction's rows, so their writes spare no key.
+                since.thread = None
+                repeat = functools.partial(self.repeat_soon, asyncio.get_running_loop(), group)
+            repetitions.add((self, group), repeat, dict.fromkeys(items, since))
+        if items and has_threads and (is_open := django_transaction()):
+            self.store.backlog.hide(group, items, is_open)
 
-    def repeat(self, group: Group, items: Sequence[str], since: Since) -> None:
-        """Never raises, because the transaction has ended."""
-        backlog, since.visible_at = self.store.backlog, now()
+    def repeat_now(self, group: Group, items: dict[str, Since]) -> None:
+        finish(self.repeat(group, items, None))
+
+    def repeat_soon(self, loop: asyncio.AbstractEventLoop, group: Group, items: dict[str, Since]) -> None:
+        """The events of a session cannot await, and may run on another thread."""
+        ended = self.runtime.event()
+        self.invalidations.add(ended)
+        try:
+            loop.call_soon_threadsafe(lambda: self.runtime.spawn(self.repeat(group, items, ended)))
+        except RuntimeError:
+            self.invalidations.discard(ended)
+            log.warning("A transaction has outlived its event loop, so its invalidations are not repeated.")
+
+    async def repeat(self, group: Group, items: dict[str, Since], ended: Any) -> None:
+        """Raises no error, because the transaction has ended."""
+        backlog, done = self.store.backlog, set[str]()
+        for since in items.values():
+            since.visible_at = now()
         backlog.hidden_here()
-        # Each further try would hold the request for as long as the first.
-        is_down = any(map(self.store.is_failing, items))
-        done = set() if is_down else set(finish(backlog.send(self.store, group, dict.fromkeys(items, since))))
-        if failed := [it for it in items if it not in done]:
-            backlog.add(self, group, failed, since)
-            log.warning(DEFERRED)
-        self.forget(group, items)
+        try:
+            # Each further try would hold the request for as long as the first.
+            if not any(map(self.store.is_failing, items)):
+                done.update(await backlog.send(self.store, group, items))
+        finally:
+            failed: dict[Since, list[str]] = {}
+            for item in (it for it in items if it not in done):
+                failed.setdefault(items[item], []).append(item)
+            for since, names in failed.items():
+                backlog.add(self, group, names, since)
+            if failed:
+                log.warning(DEFERRED)
+            self.forget(group, list(items))
+            if ended:
+                self.invalidations.discard(ended)
+                ended.set()
 
     def forget(self, group: Group, items: Sequence[str]) -> None:
         """Drops what this process knows of invalidated entries."""

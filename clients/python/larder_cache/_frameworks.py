@@ -1,18 +1,40 @@
-"""What the caches know of Django, Flask, Celery and uvicorn. A framework that the application has not imported is not imported here."""
+"""What the caches know of Django, Flask, SQLAlchemy, Celery and uvicorn. A framework that the application has not imported is not imported here."""
 
 import functools
+import logging
 import os
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import Context, copy_context
-from typing import Any
+from typing import Any, TypeVar
 
-from ._commits import after_django, after_sqlalchemy
+from ._commits import Repetitions, after_django, after_sqlalchemy
+from ._sessions import open_sessions
 
 # With these variables, a refresh would be part of its caller's load, or would use the thread of its caller's request.
 CALLERS_OWN = {"larder_cache.load", "larder_cache.parts", "thread_sensitive_context", "deadlock_context"}
 hooked_processes: set[int] = set()
+BROKEN_PROBE = "The library cannot see the transactions of this version of a framework, so invalidate after the commit."
+T = TypeVar("T")
+
+
+def probe(look: Callable[[], T]) -> Callable[[], T | None]:
+    """A framework that differs from the known versions must not make an invalidation fail."""
+    has_warned = False
+
+    @functools.wraps(look)
+    def guarded() -> T | None:
+        nonlocal has_warned
+        try:
+            return look()
+        except Exception:
+            if not has_warned:
+                has_warned = True
+                logging.getLogger("larder_cache").warning(BROKEN_PROBE, exc_info=True)
+            return None
+
+    return guarded
 
 
 def django_connections() -> Any:
@@ -25,20 +47,38 @@ def flask_app() -> Any:
     return flask.current_app._get_current_object() if flask and flask.has_app_context() else None
 
 
-def open_transactions() -> Sequence[Callable[[Callable[[], None]], None]]:
-    """Returns a function for each transaction of this thread, which runs some work when that transaction has ended."""
+def opened_connections() -> list[Any]:
     connections = django_connections()
-    opened = [it for it in connections.all(initialized_only=True) if it.connection] if connections else []
-    found = [functools.partial(after_django, it) for it in opened if it.in_atomic_block or not it.autocommit]
-    if extension := (app := flask_app()) and app.extensions.get("sqlalchemy"):
-        found.append(functools.partial(after_sqlalchemy, extension.session()))
-    return found
+    return [it for it in connections.all(initialized_only=True) if it.connection] if connections else []
 
 
+@probe
+def flask_session() -> Any:
+    """Flask-SQLAlchemy has a function that returns the session, and before version 3 within its `db`. Its Lite has the session itself."""
+    extension = (app := flask_app()) and app.extensions.get("sqlalchemy")
+    session = getattr(getattr(extension, "db", extension), "session", None)
+    return session() if callable(session) else session
+
+
+@probe
+def django_repetitions() -> list[Repetitions]:
+    return [after_django(it) for it in opened_connections() if it.in_atomic_block or not it.autocommit]
+
+
+@probe
+def sqlalchemy_repetitions() -> list[Repetitions]:
+    return [after_sqlalchemy(it) for it in {*open_sessions(), flask_session()} if it is not None]
+
+
+def open_transactions(has_threads: bool) -> list[Repetitions]:
+    """Returns what runs at the end of each transaction of this thread or task. Django has transactions only on threads."""
+    return [*(has_threads and django_repetitions() or ()), *(sqlalchemy_repetitions() or ())]
+
+
+@probe
 def django_transaction() -> Callable[[], bool] | None:
     """Returns a function that tells whether this thread's transaction is still open. The one around a `TestCase` does not count."""
-    connections = django_connections()
-    opened = [it for it in connections.all(initialized_only=True) if it.connection] if connections else []
+    opened = opened_connections()
 
     def is_open() -> bool:
         return any(not getattr(block, "_from_testcase", False) for it in opened for block in it.atomic_blocks)
@@ -46,12 +86,10 @@ def django_transaction() -> Callable[[], bool] | None:
     return is_open if is_open() else None
 
 
+@probe
 def is_in_transaction() -> bool:
-    connections, extension = django_connections(), (app := flask_app()) and app.extensions.get("sqlalchemy")
-    is_manual = connections and any(
-        it.connection and not it.autocommit and not it.in_atomic_block for it in connections.all(initialized_only=True)
-    )
-    return bool(is_manual or django_transaction() or extension and extension.session().in_transaction())
+    is_manual = any(not it.autocommit and not it.in_atomic_block for it in opened_connections())
+    return bool(is_manual or django_transaction() or (session := flask_session()) and session.in_transaction())
 
 
 def refresh_context() -> Context:

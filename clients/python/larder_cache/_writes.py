@@ -19,7 +19,8 @@ class Since:
     """The time of a deletion that will be repeated. Writes are recorded only while such an object lives."""
 
     def __init__(self, is_in_transaction: bool) -> None:
-        self.time, self.thread = now(), threading.get_ident()
+        self.time = now()
+        self.thread: int | None = threading.get_ident()
         # Until the deletion's transaction has ended, other threads still read and cache the old rows.
         self.visible_at = math.inf if is_in_transaction else self.time
 
