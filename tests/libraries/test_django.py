@@ -122,6 +122,24 @@ def restore(file: str) -> None:
 
 
 class Pages(unittest.TestCase):
+    def test_browsers_must_revalidate_a_page_with_tags_unless_its_view_asks_otherwise(self) -> None:
+        def view(headers: dict[str, str] | None = None, *layers: list[str]) -> Any:
+            cached = lambda _: HttpResponse(str(len(renders.append(1) or renders)), headers=headers)
+            for tags in layers:
+                cached = cache_page(600, tags=tags, key_prefix=next(names))(cached)
+            return lambda **sent: cached(RequestFactory().get("/", headers=sent))
+
+        renders, tag = list[int](), next(names)
+        for get in [view(None, [tag]), view(None, [tag], [])]:
+            miss, hit = get(), get()
+            assert miss.content == hit.content and miss["ETag"] == hit["ETag"]
+            assert [(it["Cache-Control"], it.get("Expires")) for it in (miss, hit)] == [("no-cache", None)] * 2
+            assert get(if_none_match=hit["ETag"]).status_code == 304
+            cache.invalidate_tags(tag)
+            assert [get(if_none_match=hit["ETag"]).status_code for _ in range(2)] == [200, 200]
+        assert view({"Cache-Control": "max-age=5"}, [tag])()["Cache-Control"] == "max-age=5"
+        assert view(None, [])()["Cache-Control"] == "max-age=600"
+
     def test_the_guides_page_is_invalidated_again_at_the_commit(self) -> None:
         views = import_module("store.views")
         with connection.schema_editor() as editor:

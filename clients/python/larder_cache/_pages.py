@@ -20,7 +20,13 @@ from django.http import Http404
 from django.http.multipartparser import MultiPartParserError
 from django.middleware.cache import CacheMiddleware
 from django.utils import timezone, translation
-from django.utils.cache import has_vary_header, patch_cache_control, patch_vary_headers
+from django.utils.cache import (
+    get_conditional_response,
+    has_vary_header,
+    patch_cache_control,
+    patch_vary_headers,
+    set_response_etag,
+)
 from django.views.decorators.cache import cache_page as plain_cache_page
 
 from ._inputs import AUTHORIZATION, NOBODY, USER, Inputs
@@ -58,6 +64,33 @@ def is_refusal(error: BaseException) -> bool:
         or isinstance(status, int)
         and status < 500
     )
+
+
+def without_directive(response: Any, name: str) -> None:
+    directives = (it.strip() for it in response.get("Cache-Control", "").split(","))
+    if kept := [it for it in directives if it and it.partition("=")[0].lower() != name]:
+        response["Cache-Control"] = ", ".join(kept)
+    else:
+        del response["Cache-Control"]
+
+
+def require_revalidation(response: Any) -> None:
+    """No invalidation reaches a browser, so that must ask before each use. With an ETag, the answer is short."""
+    without_directive(response, "max-age")
+    del response["Expires"]
+    patch_cache_control(response, no_cache=True)
+    response._larder_revalidates = True
+    if not response.has_header("ETag"):
+        set_response_etag(response)
+        response._larder_etag = response.get("ETag")
+
+
+def undo_revalidation(response: Any) -> None:
+    """An outer page must not take the headers of an inner one for the wishes of its view, which may also have changed the content."""
+    if vars(response).pop("_larder_revalidates", False):
+        without_directive(response, "no-cache")
+        if response.get("ETag") == vars(response).pop("_larder_etag", None):
+            del response["ETag"]
 
 
 class Verdict(CacheMiddleware):
@@ -126,6 +159,9 @@ class Visit:
         response = finish(self.look_up(key_of_get, may_render=False)) if request.method == "HEAD" else None
         if response is not None or (response := finish(self.look_up(self.key, may_render=True))) is not None:
             store.count("hits")
+            # An outer page needs the content.
+            if hasattr(response, "_larder_revalidates") and not self.outer:
+                return get_conditional_response(request, etag=response.get("ETag"), response=response)
             return response
         store.count("hits" if self.entry.value else "misses")
         store.count("loads")
@@ -294,7 +330,11 @@ class Visit:
     def store(self, response: Any) -> None:
         verdict, used = self.verdict, self.inputs.used()
         bequeath(self.renders.engine.scoped(self.parts.own))
+        undo_revalidation(response)
+        has_lifetime = response.has_header("Expires") or "max-age" in response.get("Cache-Control", "").lower()
         verdict.process_response(self.request, response)
+        if verdict.ttl > 0 and not has_lifetime and (self.parts.own or self.parts.inherited):
+            require_revalidation(response)
         is_public = "public" in response.get("Cache-Control", "").lower()
         # Caches downstream know only whole headers, and on a hit the session's middleware adds nothing.
         if headers := [header_of(it) for it in used if it.startswith(("HTTP_", "cookie:", "session"))]:
