@@ -612,7 +612,7 @@ class Deletions(unittest.TestCase):
         for one, user, delete in cases:
             user.allow()
             one.set_many({"k": "old", "k-written": "old"})
-            one.add("k-lock", "mine")
+            one.add("k-lock", "mine", None)
             user.forbid()
             for key in ["k", "k-written", "k-lock"]:
                 with suppress(redis.ResponseError):
@@ -624,6 +624,23 @@ class Deletions(unittest.TestCase):
         for one, _, _ in cases:
             until(lambda one=one: not one.renders.store.backlog.groups)
             assert one.get_many(["k", "k-written", "k-lock"]) == {"k-written": "new", "k-lock": "mine"}
+
+    def test_the_failed_deletion_of_an_added_key_is_repeated_unless_another_process_has_taken_it(self) -> None:
+        cases = [(*backend, delete) for delete in DELETIONS for backend in backends()]
+        for one, user, delete in cases:
+            user.allow()
+            assert one.add("k-switch", "on", 600) and one.add("k-lock", 1, 600)
+            user.forbid()
+            for key in ["k-switch", "k-lock"]:
+                with suppress(redis.ResponseError):
+                    delete(one, key)
+            assert one.get("k-switch") is None
+            server().client.set(one.make_key("k-lock"), 1, ex=601)
+        for _, user, _ in cases:
+            user.allow()
+        for one, _, _ in cases:
+            until(lambda one=one: not one.renders.store.backlog.groups)
+            assert one.get_many(["k-switch", "k-lock"]) == {"k-lock": 1}
 
     def test_a_session_and_an_overwritten_key_are_no_locks_although_add_has_created_them(self) -> None:
         cases = [(*backend, delete) for delete in DELETIONS for backend in backends()]
@@ -648,7 +665,7 @@ class Deletions(unittest.TestCase):
     def test_a_repeated_pattern_spares_a_key_that_is_written_during_its_pass(self) -> None:
         one, user = backends()[0]
         one.set_many({"k": "old", "k-written": "old"})
-        one.add("k-lock", "mine")
+        one.add("k-lock", "mine", None)
         store = one._engines.values.store
         delete_found = store.delete_found
 

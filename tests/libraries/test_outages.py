@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import multiprocessing
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -34,9 +35,9 @@ from test_patterns import keep
 
 # It ends right after a failed invalidation. With time for a last try, it first gives its user the rights back.
 ENDING = """
-import asyncio, contextlib, sys, redis.asyncio
+import asyncio, contextlib, os, signal, sys, redis.asyncio
 from larder_cache import AsyncCache, Cache, CacheError, _backlog
-kind, port, user, name, seconds = sys.argv[1:]
+kind, port, user, name, seconds, *is_terminated = sys.argv[1:]
 _backlog.LAST_TRY, options = int(seconds), {"port": int(port), "username": user, "password": user}
 
 async def main():
@@ -47,6 +48,9 @@ async def main():
             await AsyncCache(redis.asyncio.Redis(**options), name).invalidate("k")
     if int(seconds):
         redis.Redis(port=int(port)).execute_command("ACL", "SETUSER", user, "+@all")
+    if is_terminated:
+        os.kill(os.getpid(), signal.SIGTERM)
+        await asyncio.sleep(600)
 
 asyncio.run(main())
 """
@@ -262,6 +266,14 @@ class Python(unittest.TestCase):
             command = [sys.executable, "-c", ENDING, kind, str(server().port), self.user.name, self.name, str(PATIENCE if is_back else 0)]
             errors = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE, check=True).stderr
             assert server().client.exists(f"{self.name}:k") == (f"keys of the cache '{self.name}' (1)" in errors) != is_back, errors
+
+    def test_sigterm_ends_a_process_after_its_queue_is_sent(self) -> None:
+        for kind in ["threads", "asyncio"]:
+            server().ask("SET", f"{self.name}:k", 1)
+            self.user.forbid()
+            command = [sys.executable, "-c", ENDING, kind, str(server().port), self.user.name, self.name, str(PATIENCE), "terminated"]
+            status = subprocess.run(command, capture_output=True, timeout=2 * PATIENCE, check=False).returncode
+            assert status == -signal.SIGTERM and not server().client.exists(f"{self.name}:k")
 
     def test_warming_does_not_wait_for_the_pause_after_an_outage(self) -> None:
         cache = Cache(self.client, self.name)

@@ -18,7 +18,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 from weakref import WeakKeyDictionary, WeakSet
 
 from ._breaker import Breaker
-from ._frameworks import after_uvicorn, before_child_exit
+from ._frameworks import after_uvicorn, before_child_exit, before_sigterm
 from ._globs import matching
 from ._options import TagsUnsupported
 from ._runtime import Command, Deadline, Tasks, Threads, log, now
@@ -36,6 +36,7 @@ PATTERNS_MAX = {"patterns": 100, "matches": 1000}
 SWEEP_TIMEOUT_MAX = 120
 # An application may create a cache for each request, and each may invalidate the same key.
 AUTHORS_MAX = 1000
+DELETE_IF_SAME = "return redis.call('PEXPIRETIME', KEYS[1]) == tonumber(ARGV[1]) and redis.call('DEL', KEYS[1]) or 0"
 OVERFLOW = "Too many invalidations have failed to remember each. The caches of this process that they concern will be emptied instead."
 DROPPED = "Too many invalidations have failed to remember each, so further ones are not repeated."
 LOST = "Failed invalidations are lost, so their entries stay until their TTLs end: %s"
@@ -103,6 +104,10 @@ class Item(NamedTuple):
     since: Since
 
 
+def deletion(name: str, since: Since) -> Command:
+    return ("EVAL", DELETE_IF_SAME, 1, name, since.expiry) if since.expiry else ("DEL", name)
+
+
 class Backlog:
     def __init__(self) -> None:
         self.engines: WeakSet[Member] = WeakSet()
@@ -164,6 +169,7 @@ class Backlog:
             self.engines.add(engine)
             self.is_stopped = False
         after_uvicorn(finish_at_shutdown)
+        before_sigterm(has_pending, finish_at_exit)
 
     def leave(self, engine: Member) -> None:
         """The application closes its client after its last cache, and a repetition would open it again."""
@@ -215,6 +221,7 @@ class Backlog:
         engine.store.count("failed_invalidations")
         after_uvicorn(finish_at_shutdown)
         before_child_exit(finish_at_exit)
+        before_sigterm(has_pending, finish_at_exit)
         with self.lock:
             self.grown_at = now()
             fits = all(self.insert(engine.author, group, item, since) for item in items)
@@ -319,8 +326,14 @@ class Backlog:
             spared = [name for name, since in items.items() if self.writes.spares(name, since)]
             # The outcome of a running write decides whether its key is deleted.
             names = [name for name in items if name not in spared and name not in self.writes.running]
-            replies = await store.send([("DEL", name) for name in names])
-            self.is_refused = any(isinstance(it, store.exceptions.NoPermissionError) for it in replies)
+            replies = await store.send([deletion(name, items[name]) for name in names])
+            # Within a script, a missing right is an ordinary error.
+            self.is_refused = any(
+                isinstance(it, store.exceptions.NoPermissionError)
+                or isinstance(it, Exception)
+                and "ACL failure" in str(it)
+                for it in replies
+            )
             return spared + [name for name, reply in zip(names, replies) if not isinstance(reply, Exception)]
         try:
             if group.kind == "tags":
@@ -349,6 +362,10 @@ backlogs: WeakKeyDictionary[Any, Backlog] = WeakKeyDictionary()
 
 def backlog_of(client: Any) -> Backlog:
     return backlogs.setdefault(client, Backlog())
+
+
+def has_pending() -> bool:
+    return any(it.groups and not it.is_stopped for it in list(backlogs.values()))
 
 
 async def finish_at_shutdown() -> None:

@@ -25,6 +25,7 @@ from ._renders import Renders
 from ._requests import KNOWN_OUTAGE
 from ._runtime import Threads, finish, log, now
 from ._store import Store
+from ._writes import Since
 
 OPTIONS = {
     "max_wait",
@@ -172,7 +173,7 @@ class Leases(BaseCache):
             log.warning(DEFERRED, type(error).__name__, error)
 
     def _deleting(self, group: Group, items: list[str], delete: Callable[[], Any]) -> Any:
-        """Runs a deletion, and has it repeated after a failure and at the end of a transaction. A lock is released only once."""
+        """Runs a deletion, and has it repeated after a failure and at the end of a transaction. A lock is released only while it is the same one."""
         engine = self._engines.values
         writes = engine.store.backlog.writes
         locks = [it for it in items if it in writes.locks] if group == KEYS else writes.locks_under(items[0])
@@ -189,8 +190,19 @@ class Leases(BaseCache):
             # With IGNORE_EXCEPTIONS, a failure returns None.
             if result is not None:
                 writes.release_locks(locks)
-            elif repeated:
-                engine.store.backlog.add(engine, group, repeated, since)
+            else:
+                self._queue(group, repeated, locks, since)
+
+    def _queue(self, group: Group, items: list[str], locks: list[str], since: Since) -> None:
+        engine = self._engines.values
+        backlog = engine.store.backlog
+        if items:
+            backlog.add(engine, group, items, since)
+        for name in locks:
+            own = backlog.writes.since()
+            own.expiry = backlog.writes.locks.get(name, 0)
+            if own.expiry:
+                backlog.add(engine, KEYS, [name], own)
 
     def _insisting(self, names: list[str], delete: Callable[[], Any]) -> Any:
         """Lets a deletion outlast a failover. An error in a signal handler would roll its save back."""
@@ -265,11 +277,17 @@ class Leases(BaseCache):
         counts = [self._deleting(CLEARS, [it], partial(self._sweep, it, keeps_shared=True)) for it in patterns]
         return None if None in counts else True
 
-    def _writing(self, key: Any, version: int | None, write: Callable[[], Any], is_lock: bool) -> Any:
+    def _writing(self, key: Any, version: int | None, write: Callable[[], Any], is_lock: bool, timeout: Any) -> Any:
+        store, name = self._engines.values.store, self._name(key, version)
         # Django creates a session with `add`, and its deletion at a logout must last.
-        return self._engines.values.store.backlog.writes.record(
-            self._name(key, version), write, is_lock and not is_session(key)
-        )
+        is_lock, began = is_lock and not is_session(key), now()
+        result = store.backlog.writes.record(name, write, is_lock)
+        if result and is_lock and (ttl := self._seconds(timeout)):
+            # The key may as well be a cached value, whose failed deletion must be repeated.
+            [expiry] = finish(store.send([("PEXPIRETIME", name)]))
+            if isinstance(expiry, int) and expiry > 0 and now() < began + ttl:
+                store.backlog.writes.take_lock(name, expiry)
+        return result
 
     def add(
         self,
@@ -280,7 +298,9 @@ class Leases(BaseCache):
         *args: Any,
         **options: Any,
     ) -> Any:
-        return self._writing(key, version, partial(super().add, key, value, timeout, version, *args, **options), True)
+        return self._writing(
+            key, version, partial(super().add, key, value, timeout, version, *args, **options), True, timeout
+        )
 
     def set(
         self,
@@ -292,7 +312,11 @@ class Leases(BaseCache):
         **options: Any,
     ) -> Any:
         return self._writing(
-            key, version, partial(super().set, key, value, timeout, version, *args, **options), bool(options.get("nx"))
+            key,
+            version,
+            partial(super().set, key, value, timeout, version, *args, **options),
+            bool(options.get("nx")),
+            timeout,
         )
 
     def set_many(

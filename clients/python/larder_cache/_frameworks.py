@@ -3,9 +3,11 @@
 import functools
 import logging
 import os
+import signal
 import sys
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from contextvars import Context, copy_context
 from typing import Any, TypeVar
 
@@ -131,6 +133,32 @@ def before_child_exit(work: Callable[..., None]) -> None:
         util.Finalize(None, work, exitpriority=0)
     if signals := sys.modules.get("celery.signals"):
         signals.worker_process_shutdown.connect(work)
+
+
+def before_sigterm(has_work: Callable[[], bool], work: Callable[[], None]) -> None:
+    """Without a handler, SIGTERM ends the process at once. It still ends by that signal, but after the work."""
+
+    def finish() -> None:
+        try:
+            work()
+        finally:
+            os.kill(os.getpid(), signal.SIGTERM)
+
+    def handle(*_: object) -> None:
+        # A later handler of the application may call the one that it has replaced, and then decides about the end itself.
+        if signal.getsignal(signal.SIGTERM) is not handle:
+            return
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        if has_work():
+            # The interrupted code may hold a lock that the work needs, or be the event loop that does it.
+            threading.Thread(target=finish, name="larder-cache").start()
+        else:
+            os.kill(os.getpid(), signal.SIGTERM)
+
+    # Only the main thread may set a handler.
+    with suppress(ValueError):
+        if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+            signal.signal(signal.SIGTERM, handle)
 
 
 def after_uvicorn(work: Callable[[], Awaitable[None]]) -> None:

@@ -21,6 +21,8 @@ class Since:
     def __init__(self, is_in_transaction: bool) -> None:
         self.time = now()
         self.thread: int | None = threading.get_ident()
+        # The deletion of a lock concerns only the key that expires at this time of the server, because a later holder's expires later.
+        self.expiry = 0
         # Until the deletion's transaction has ended, other threads still read and cache the old rows.
         self.visible_at = math.inf if is_in_transaction else self.time
 
@@ -45,7 +47,8 @@ class Writes:
         self.deletions: WeakSet[Since] = WeakSet()
         # The last successful write of each key.
         self.written: OrderedDict[str, Write] = OrderedDict()
-        self.locks: OrderedDict[str, float] = OrderedDict()
+        # The server's time at which each expires, or 0 if that is unknown.
+        self.locks: OrderedDict[str, int] = OrderedDict()
         self.reset()
 
     def reset(self) -> None:
@@ -86,9 +89,9 @@ class Writes:
         finally:
             self.end(name, began, bool(result))
 
-    def take_lock(self, name: str) -> None:
+    def take_lock(self, name: str, expiry: int = 0) -> None:
         with self.lock:
-            remember(self.locks, name, now(), LOCKS_MAX)
+            remember(self.locks, name, expiry, LOCKS_MAX)
 
     def release_locks(self, names: Sequence[str]) -> None:
         with self.lock:
@@ -100,7 +103,7 @@ class Writes:
             return matching(pattern, self.locks)
 
     def spares(self, name: str, since: Since) -> bool:
-        return name in self.locks or since.precedes(self.written.get(name))
+        return name in self.locks and not since.expiry or since.precedes(self.written.get(name))
 
     def spared_by(self, pattern: str, since: Since) -> set[str]:
         with self.lock:
