@@ -1,4 +1,4 @@
-// The keys of real arguments, and the values that database drivers return. test_values.py runs it.
+// The keys of real arguments, what is declared for them, and the values that database drivers return. test_values.py runs it.
 "use strict";
 const { deepStrictEqual, equal, notEqual, ok, rejects, throws } = require("node:assert");
 const { test } = require("node:test");
@@ -94,4 +94,36 @@ test("a queued write that cannot be decoded becomes a dead letter", async () => 
   await queue.flush();
   deepStrictEqual(saved, ["other"]);
   ok(Buffer.isBuffer((await queue.deadLetters())[0].value));
+});
+
+test("every way to store gets the times and tags that the cache or a function declares", async () => {
+  const all = (keys) => new Map(keys.map((key) => [key, 1]));
+  const stores = [
+    (cache, key) => cache.getOrLoad(key, String),
+    (cache, key) => cache.getManyOrLoad([key, key + 100], all),
+    (cache, key) => cache.warm([key, key + 100], all),
+    (cache, key) => cache.refresh(key, String),
+    (cache, key) => cache.setMany(all([key, key + 100])),
+    (cache, key) => cache.writeThrough(key, String),
+    (cache, key) => new WriteBehind(cache, () => {}).write(key, 1),
+  ];
+  const client = new MemoryClient();
+  const caches = [open(client, "own", { ttl: 60, tags: (key) => [`row:${key}`] }), open(client, "function")];
+  caches[1].cached(String, (id) => ({ key: id, ttl: 60, tags: [`row:${id}`] }));
+  for (const cache of caches) {
+    for (const [key, store] of stores.entries()) {
+      await store(cache, key);
+      const neighbour = await cache.get(key + 100);
+      ok(await cache.get(key));
+      await cache.invalidateTags(`row:${key}`);
+      deepStrictEqual([await cache.get(key), await cache.get(key + 100)], [undefined, neighbour]);
+    }
+  }
+  client.advance(60);
+  for (const cache of caches) equal(await cache.get(101), undefined);
+  const other = open(client, "other", policy);
+  equal(await other.writeThrough("k", (_, { addTags }) => addTags("added") ?? 1), await other.get("k"));
+  await other.invalidateTags("added");
+  equal(await other.get("k"), undefined);
+  await rejects(open().set("k", 1), /needs a ttl/);
 });

@@ -8,6 +8,7 @@ const { changes } = require("./changes.js");
 const { driverFor } = require("./driver.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { Keys } = require("./functions.js");
+const { Kinds } = require("./kinds.js");
 const { checkLifetime, timesOf } = require("./lifetime.js");
 const { accepts, handTags, handed, outerLoads } = require("./loading.js");
 const { Local, noteInvalidated } = require("./local.js");
@@ -25,7 +26,7 @@ const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
  * @import { Entry, Outcome } from "./store.js"
  */
 /**
- * @typedef {Policy & {tags: readonly string[], loader: Loader<any, any>, isBatch: boolean, isWarming: boolean, outcomes?: Map<string, Outcome>, began: number, deadline: number}} Call
+ * @typedef {Policy & import("./lifetime.js").Lifetime & {tags: readonly string[], loader: Loader<any, any>, isBatch: boolean, isWarming: boolean, outcomes?: Map<string, Outcome>, began: number, deadline: number}} Call
  * @typedef {{key: Key, name: string, entry: Entry}} Item
  */
 /**
@@ -41,6 +42,7 @@ const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
  * @property {Refreshes} refreshes
  * @property {(key: Key) => string} name
  * @property {(tags: string[]) => string[]} scoped
+ * @property {(key: Key, tags: string[]) => string[]} withDeclared Adds the key's declared tags. Without any, it returns the same array.
  */
 /**
  * @typedef {object} Inside What a write-behind queue needs of its cache.
@@ -83,6 +85,7 @@ class Cache {
   #store;
   #prefix;
   #names;
+  #kinds;
   #scope;
   #timeout;
   #local;
@@ -101,6 +104,7 @@ class Cache {
     this.#store = new Store(driver, settings, backlogOf(client));
     this.#prefix = `${driver.prefix}${name}:`;
     this.#names = new Names(client, this.#prefix);
+    this.#kinds = new Kinds(settings);
     this.#scope = driver.prefix + settings.tagScope;
     this.#timeout = settings.timeout;
     this.#local = settings.localTtl && !driver.isInMemory ? new Local(driver, this.#store, this.#prefix, settings) : undefined;
@@ -119,6 +123,10 @@ class Cache {
       refreshes: new Refreshes(),
       name: (key) => this.#name(key),
       scoped: (tags) => scopedTags(this.#scope, tags),
+      withDeclared: (key, tags) => {
+        const declared = this.#kinds.tags(key);
+        return declared.length ? [...new Set([...tags, ...scopedTags(this.#scope, [...declared])])] : tags;
+      },
     };
     this.#member = { store: this.#store, author: { name }, prefix: this.#prefix, scope: this.#scope, everything: `${escaped(this.#prefix)}*`, timeout: settings.timeout };
     this.#store.backlog.join(this.#member);
@@ -127,18 +135,18 @@ class Cache {
       prefix: this.#prefix,
       isClosed: () => Boolean(this.#closing),
       forget: (names) => this.#forget("keys", names),
-      writeThrough: (key, write, options) => this.#writeThrough(key, write, options),
+      writeThrough: (key, write, options = {}) => this.#writeThrough(key, write, options),
     });
   }
 
   /** @param {Key} key @param {Call["loader"]} loader @param {Policy} policy */
-  getOrLoad(key, loader, policy) {
+  getOrLoad(key, loader, policy = {}) {
     return unlessAborted(this.#getOrLoad(key, loader, policy), policy?.signal);
   }
 
   /** @param {readonly any[]} keys @param {Call["loader"]} loader @param {Policy} policy */
-  getManyOrLoad(keys, loader, policy) {
-    const run = async () => this.#getMany(keys, this.#call(loader, policy, true));
+  getManyOrLoad(keys, loader, policy = {}) {
+    const run = async () => (keys.length ? this.#getMany(keys, this.#call(loader, policy, keys, true)) : (this.#checkOpen(), new Map()));
     return unlessAborted(run(), policy?.signal);
   }
 
@@ -146,7 +154,7 @@ class Cache {
    * Each batch is a call with a deadline of its own. Only one runs at a time, which spares the source.
    * @param {Iterable<any> | AsyncIterable<any>} keys @param {Call["loader"]} loader @param {Policy & {batchSize?: number}} options
    */
-  async warm(keys, loader, { batchSize = 100, ...policy }) {
+  async warm(keys, loader, { batchSize = 100, ...policy } = {}) {
     if (typeof keys === "string") throw new TypeError("keys must be an array or another iterable");
     if (!(batchSize >= 1)) throw new RangeError("batchSize must be at least 1");
     /** @type {Key[]} */
@@ -156,14 +164,15 @@ class Cache {
       let rest = batch.splice(0);
       // An invalidation or a restart of the server ends leases, so refused keys get a second turn.
       for (let turn = 0; turn < 2; turn++) {
-        const outcomes = await unlessAborted(this.#warmBatch(rest, this.#call(loader, policy, true)), policy.signal);
+        const outcomes = await unlessAborted(this.#warmBatch(rest, this.#call(loader, policy, rest, true)), policy.signal);
         stored += [...outcomes.values()].filter((it) => it === "stored").length;
         rest = rest.filter((key) => outcomes.get(this.#name(key)) === "refused");
         if (!rest.length) break;
       }
     };
     for await (const key of keys) if (batch.push(key) >= batchSize) await load();
-    await load();
+    this.#checkOpen();
+    if (batch.length) await load();
     return stored;
   }
 
@@ -180,7 +189,7 @@ class Cache {
 
   /** @param {Key} key @param {Call["loader"]} loader @param {Policy} policy */
   async #getOrLoad(key, loader, policy) {
-    const call = this.#call(loader, policy, false);
+    const call = this.#call(loader, policy, [key], false);
     const name = this.#name(key);
     if (this.#local?.needsTurn()) await this.#local.takeTurn();
     const kept = this.#kept(name, call);
@@ -262,13 +271,13 @@ class Cache {
   }
 
   /** @param {Key} key @param {Call["loader"]} loader @param {Policy} policy */
-  refresh(key, loader, policy) {
+  refresh(key, loader, policy = {}) {
     return unlessAborted(this.#refresh(key, loader, policy), policy?.signal);
   }
 
   /** @param {Key} key @param {Call["loader"]} loader @param {Policy} policy */
   async #refresh(key, loader, policy) {
-    const [name, call, store] = [this.#name(key), { ...this.#call(loader, policy, false), isWarming: true, outcomes: new Map() }, this.#store];
+    const [name, call, store] = [this.#name(key), { ...this.#call(loader, policy, [key], false), isWarming: true, outcomes: new Map() }, this.#store];
     await store.backlog.repeat({ ...this.#member, timeout: this.#parts.settings.requestTimeout });
     store.endPauses([name]);
     const forced = await store.force(name, call.tags.length > 0);
@@ -282,32 +291,33 @@ class Cache {
   }
 
   /** @param {Key} key @param {unknown} value @param {Omit<Policy, "signal">} policy */
-  set(key, value, policy) {
+  set(key, value, policy = {}) {
     return this.setMany([[key, value]], policy);
   }
 
   /** @param {Iterable<readonly [Key, unknown]>} values @param {Omit<Policy, "signal">} policy */
-  async setMany(values, policy) {
+  async setMany(values, policy = {}) {
     if (!values?.[Symbol.iterator]) throw new TypeError("the values must be a Map or pairs: convert an object with Object.entries(object)");
-    const byName = new Map([...values].map(([key, value]) => [this.#name(key), value]));
-    await this.#put(byName, this.#writePolicy(policy));
+    const byName = new Map([...values].map(([key, value]) => [this.#name(key), { key, value }]));
+    this.#checkOpen();
+    if (byName.size) await this.#put(byName, this.#writePolicy(policy, [...byName.values()].map(({ key }) => key)));
   }
 
-  /** @param {any} key @param {(key: any) => any} write @param {Omit<Policy, "signal"> & {version?: (value: any) => number | bigint}} options */
-  async writeThrough(key, write, options) {
+  /** @param {any} key @param {(key: any, tools: Pick<import("./index.js").Load, "addTags">) => any} write @param {Omit<Policy, "signal"> & {version?: (value: any) => number | bigint}} options */
+  async writeThrough(key, write, options = {}) {
     if (this.#parts.pending) throw new TypeError("a cache with a WriteBehind takes no writeThrough, because an older queued write would undo it: call its write");
     return this.#writeThrough(key, write, options);
   }
 
-  /** @param {any} key @param {(key: any) => any} write @param {Omit<Policy, "signal"> & {version?: (value: any) => number | bigint}} options */
+  /** @param {any} key @param {(key: any, tools: Pick<import("./index.js").Load, "addTags">) => any} write @param {Omit<Policy, "signal"> & {version?: (value: any) => number | bigint}} options */
   async #writeThrough(key, write, { version, ...rest }) {
-    const [name, policy, store] = [this.#name(key), this.#writePolicy(rest), this.#store];
+    const [name, policy, store] = [this.#name(key), this.#writePolicy(rest, [key]), this.#store];
     const token = store.isFailing(name) ? undefined : await store.reserve(name);
     this.#forget("keys", [name]);
     const invalidate = () => this.#invalidating(() => store.delete([name]), "keys", [name]);
     let value, condition;
     try {
-      value = (await write(key)) ?? null;
+      value = (await write(key, { addTags: (...more) => void policy.tags.push(...scopedTags(this.#scope, more)) })) ?? null;
       condition = version && value !== null ? versionOption(version(value)) : [];
     } catch (error) {
       // The write may still have changed the source.
@@ -315,27 +325,28 @@ class Cache {
       throw error;
     }
     // A function that returns nothing has not deleted its row.
-    await (token && value !== null ? this.#put(new Map([[name, value]]), policy, ["TOKEN", token, ...condition]) : invalidate());
+    await (token && value !== null ? this.#put(new Map([[name, { key, value }]]), policy, ["TOKEN", token, ...condition]) : invalidate());
     return value;
   }
 
-  /** Returns the policy with the scopes of its tags. @param {Omit<Policy, "signal">} policy */
-  #writePolicy(policy) {
+  /** Returns the policy with the scopes of its tags. @param {Omit<Policy, "signal">} policy @param {Key[]} keys */
+  #writePolicy(policy, keys) {
     if ("signal" in policy) throw new TypeError("unknown option 'signal'");
-    const { ttl, stale, tags } = this.#call(() => {}, policy, false);
+    const { ttl, stale, tags } = this.#call(() => {}, policy, keys, false);
     return { ttl, stale, tags: scopedTags(this.#scope, [...tags]) };
   }
 
-  /** @param {Map<string, unknown>} values @param {import("./lifetime.js").Lifetime & {tags: string[]}} policy @param {import("./driver.js").Word[]} condition */
+  /** @param {Map<string, {key: Key, value: unknown}>} values @param {import("./lifetime.js").Lifetime & {tags: string[]}} policy @param {import("./driver.js").Word[]} condition */
   async #put(values, policy, condition = []) {
     /** An error of a value or its tags, which repeating cannot fix. @type {unknown} */
     let refusal;
     const store = async (/** @type {string} */ name) => {
-      const value = values.get(name);
+      const { key, value } = /** @type {{key: Key, value: unknown}} */ (values.get(name));
+      const tags = this.#parts.withDeclared(key, policy.tags);
       const [data, times] = [this.#store.encode(value), timesOf(policy, value)];
-      if (!times || !this.#store.acceptsTags(policy.tags)) return false;
+      if (!times || !this.#store.acceptsTags(tags)) return false;
       const supersede = this.#store.backlog.superseder(name);
-      return this.#store.put(name, data, times, policy.tags, condition).then(supersede, (error) => {
+      return this.#store.put(name, data, times, tags, condition).then(supersede, (error) => {
         if (error instanceof TagsUnsupported || error instanceof SharedKey) throw error;
         return this.#store.warn("A value was not stored", error);
       });
@@ -349,6 +360,7 @@ class Cache {
   /** @param {(...args: any) => unknown} fn @param {(...args: any) => Policy & {key: Key}} describe @param {{ignore?: readonly (number | string)[]}} options */
   cached(fn, describe, { ignore = [] } = {}) {
     const [cache, keys] = [this, new Keys(fn, describe, ignore, this.#client, this.#prefix)];
+    this.#kinds.declare(keys);
     /** @this {unknown} @param {unknown[]} args */
     async function read(...args) {
       const { key, ...policy } = describe.apply(this, args);
@@ -474,15 +486,16 @@ class Cache {
     return name;
   }
 
-  /** @param {Call["loader"]} loader @param {Policy} policy @param {boolean} isBatch @returns {Call} */
-  #call(loader, policy, isBatch) {
+  /** @param {Call["loader"]} loader @param {Policy} policy @param {readonly Key[]} keys @param {boolean} isBatch @returns {Call} */
+  #call(loader, policy, keys, isBatch) {
     this.#checkOpen();
     for (const option in policy) {
       if (option !== "ttl" && option !== "stale" && option !== "tags" && option !== "signal") throw new TypeError(`unknown option '${option}'`);
     }
-    const { ttl, stale, tags = [], signal } = policy;
+    const { tags = [], signal } = policy;
     signal?.throwIfAborted();
-    checkLifetime(policy);
+    const { ttl, stale } = this.#kinds.lifetime(keys, policy);
+    checkLifetime({ ttl, stale });
     if (!Array.isArray(tags)) throw new TypeError("tags must be an array of strings");
     const began = now();
     return { loader, ttl, stale, tags, signal, isBatch, isWarming: false, began, deadline: began + this.#timeout };

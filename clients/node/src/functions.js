@@ -3,7 +3,7 @@
 const { isSet } = require("node:util").types;
 const { destructured, isPlain, opaqueParts, replaced, valueAt } = require("./arguments.js");
 
-/** @typedef {(...args: any) => {key: import("./index.js").Key}} Describe */
+/** @typedef {(...args: any) => import("./index.js").Policy & {key: import("./index.js").Key}} Describe */
 
 /** @import { Path } from "./arguments.js" */
 /** @typedef {string[]} Shape The fixed texts before, between and after the arguments in a key. */
@@ -34,15 +34,19 @@ function registryOf(client) {
   return registry;
 }
 
-/** Whether some arguments would give a key of this shape this name. @param {string} name @param {Shape} shape */
-function fits(name, shape) {
-  if (shape.length === 1 || !name.startsWith(shape[0])) return name === shape[0];
+/** Returns the texts of the arguments with which a key of this shape would have this name. @param {string} name @param {Shape} shape */
+function fieldsIn(name, shape) {
+  if (shape.length === 1 || !name.startsWith(shape[0])) return name === shape[0] ? [] : undefined;
+  const fields = [];
+  const last = shape[shape.length - 1];
   let at = shape[0].length;
   for (const text of shape.slice(1, -1)) {
-    if ((at = name.indexOf(text, at)) < 0) return false;
-    at += text.length;
+    const found = name.indexOf(text, at);
+    if (found < 0) return undefined;
+    fields.push(name.slice(at, found));
+    at = found + text.length;
   }
-  return name.slice(at).endsWith(shape[shape.length - 1]);
+  return name.slice(at).endsWith(last) ? [...fields, name.slice(at, name.length - last.length)] : undefined;
 }
 
 /** A key that fits several shapes belongs to the one with the most fixed text, and to none in a tie. @param {Shape} shape */
@@ -91,6 +95,8 @@ class Keys {
   #named;
   /** It is unknown if the key needs other arguments than strings. @type {Shape | undefined} */
   #shape;
+  /** For each field of the shape, the position of its argument. @type {number[]} */
+  #positions = [];
   /** The shapes that may own some of this function's keys, and the number of known shapes when they were chosen. @type {[Shape[], number]} */
   #rivals = [[], 0];
 
@@ -115,7 +121,28 @@ class Keys {
     if (!pieces) return;
     this.#shape = pieces.filter((_, at) => at % 2 === 0).map((it, at) => (at ? it : prefix + it));
     if (this.registry.shapes.size >= OWNERS_MAX) this.registry.shapes.clear();
-    this.registry.shapes.set(JSON.stringify(this.#shape), this.#shape);
+    this.#positions = pieces.filter((_, at) => at % 2).map(Number);
+    this.shapeId = JSON.stringify(this.#shape);
+    this.registry.shapes.set(this.shapeId, this.#shape);
+  }
+
+  get rank() {
+    return rank(this.#shape ?? []);
+  }
+
+  /** Returns what `describe` says for the arguments that a key spells out, if it is one of this function's. @param {import("./index.js").Key} key */
+  policyFor(key) {
+    const fields = this.#shape && fieldsIn(this.prefix + key, this.#shape);
+    if (!fields) return undefined;
+    /** @type {string[]} */
+    const args = [];
+    this.#positions.forEach((position, at) => (args[position] = fields[at]));
+    try {
+      const policy = this.describe(...args);
+      return `${policy.key}` === `${key}` ? policy : undefined;
+    } catch {
+      return undefined;
+    }
   }
 
   /** Returns the fixed texts of the key, with the number of a marker between each two. @param {unknown} self @param {unknown[]} args */
@@ -140,12 +167,12 @@ class Keys {
       if (value === "null" || value === "undefined") return LOOKS_LIKE_NULL;
     }
     const [own, name, { shapes }] = [this.#shape, this.prefix + key, this.registry];
-    if (!own || !fits(name, own)) return undefined;
+    if (!own || !fieldsIn(name, own)) return undefined;
     if (this.#rivals[1] !== shapes.size) {
       const related = [...shapes].filter(([id, [start]]) => id !== JSON.stringify(own) && (start.startsWith(own[0]) || own[0].startsWith(start)));
       this.#rivals = [related.map(([, it]) => it).filter((it) => rank(it) >= rank(own)), shapes.size];
     }
-    return this.#rivals[0].some((it) => fits(name, it)) ? OVERLAPS : undefined;
+    return this.#rivals[0].some((it) => fieldsIn(name, it)) ? OVERLAPS : undefined;
   }
 
   /** @param {unknown} self @param {unknown[]} args @param {import("./index.js").Key} key */

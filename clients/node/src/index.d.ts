@@ -26,7 +26,9 @@ export type Counter = "hits" | "staleHits" | "outageHits" | "misses" | "loads" |
 export type Stats = Record<Counter | "loadSeconds" | "queuedInvalidations", number>;
 
 /** Times are seconds. */
-export interface Options {
+export interface Options extends Pick<Policy, "ttl" | "stale"> {
+  /** The tags of a key, which each of its values gets besides those of the call that stores it. */
+  tags?: (key: any) => readonly string[];
   /** By default, JSON with the types of `typedJson`. */
   codec?: Codec;
   /** Caches with the same scope share their tags. The default is the cache's name. */
@@ -72,8 +74,8 @@ export interface Options {
 }
 
 export interface Policy<V = any> {
-  /** The seconds for which a value is fresh, or a function that chooses them for each value. If that returns 0, the value is not stored. */
-  ttl: number | ((value: V) => number);
+  /** The seconds for which a value is fresh, or a function that chooses them for each value. If that returns 0, the value is not stored. The default is that of the cached function that has the key, or else the cache's. */
+  ttl?: number | ((value: V) => number);
   /** The further seconds for which it is served during a refresh, or if that fails. The default is 0. */
   stale?: number;
   tags?: readonly string[];
@@ -102,21 +104,21 @@ export interface CachedFunction<A extends unknown[], V, This = unknown> {
 export class Cache {
   constructor(client: Client, name: string, options?: Options);
   /** Returns the cached value, or else caches and returns the loader's. */
-  getOrLoad<K extends Key, V>(key: K, loader: Loader<K, V>, policy: Policy<Cached<V>>): Promise<Cached<V>>;
+  getOrLoad<K extends Key, V>(key: K, loader: Loader<K, V>, policy?: Policy<Cached<V>>): Promise<Cached<V>>;
   /** Loads the missing keys together. A key that the loader leaves out is cached as `null`. */
-  getManyOrLoad<K extends Key, V>(keys: readonly K[], loader: Loader<K[], Map<K, V>>, policy: Policy<Cached<V> | null>): Promise<Map<K, Cached<V> | null>>;
+  getManyOrLoad<K extends Key, V>(keys: readonly K[], loader: Loader<K[], Map<K, V>>, policy?: Policy<Cached<V> | null>): Promise<Map<K, Cached<V> | null>>;
   /** Loads the keys that are missing or stale, in batches of 100 by default, and returns how many it has stored. It rejects if the cache or the loader fails. */
-  warm<K extends Key, V>(keys: Iterable<K> | AsyncIterable<K>, loader: Loader<K[], Map<K, V>>, policy: Policy<Cached<V> | null> & { batchSize?: number }): Promise<number>;
+  warm<K extends Key, V>(keys: Iterable<K> | AsyncIterable<K>, loader: Loader<K[], Map<K, V>>, policy?: Policy<Cached<V> | null> & { batchSize?: number }): Promise<number>;
   /** Returns the fresh cached value, or else `undefined`, as also in an outage. It neither loads nor waits. */
   get<V = unknown>(key: Key): Promise<Cached<V> | undefined>;
   /** Caches a value that the database has committed, and voids the key's running loads. */
-  set(key: Key, value: unknown, policy: Omit<Policy, "signal">): Promise<void>;
+  set(key: Key, value: unknown, policy?: Omit<Policy, "signal">): Promise<void>;
   /** Does what `set` does for several keys, in one round trip. It is not atomic. */
-  setMany(values: Iterable<readonly [Key, unknown]>, policy: Omit<Policy, "signal">): Promise<void>;
+  setMany(values: Iterable<readonly [Key, unknown]>, policy?: Omit<Policy, "signal">): Promise<void>;
   /** Runs `write`, which commits a change and returns the new value, and caches that unless another write may be newer. `version` must grow with each commit of the key. */
-  writeThrough<K extends Key, V>(key: K, write: (key: K) => V | PromiseLike<V>, policy: Omit<Policy<V>, "signal"> & { version?: (value: NonNullable<V>) => number | bigint }): Promise<Cached<V>>;
+  writeThrough<K extends Key, V>(key: K, write: (key: K, tools: Pick<Load, "addTags">) => V | PromiseLike<V>, policy?: Omit<Policy<V>, "signal"> & { version?: (value: NonNullable<V>) => number | bigint }): Promise<Cached<V>>;
   /** Loads and caches a value even if the cached one is fresh, which other callers get meanwhile. It rejects if the cache or the loader fails. */
-  refresh<K extends Key, V>(key: K, loader: Loader<K, V>, policy: Policy<Cached<V>>): Promise<Cached<V>>;
+  refresh<K extends Key, V>(key: K, loader: Loader<K, V>, policy?: Policy<Cached<V>>): Promise<Cached<V>>;
   /** Caches a function under the key and policy that `describe` derives from its arguments. A call rejects if the key omits one, or a destructured property, whose position or name is not in `ignore`. */
   cached<A extends unknown[], V, This = unknown>(
     fn: (this: This, ...args: A) => V | PromiseLike<V>,
@@ -165,7 +167,7 @@ export interface QueueOptions extends Pick<Policy, "ttl" | "stale"> {
 
 /** A queue of writes on the server, which a worker gives to `save` in batches. From its creation on, the cache's loads return the pending writes. */
 export class WriteBehind<V = any> {
-  constructor(cache: Cache, save: (changes: Change<V>[]) => unknown, options: QueueOptions);
+  constructor(cache: Cache, save: (changes: Change<V>[]) => unknown, options?: QueueOptions);
   /** Queues a key's new value, or `null` for its deletion. After a `CacheError`, the write may or may not be queued. */
   write(key: Key, value: V | null, options?: { tags?: readonly string[] }): Promise<void>;
   /** Saves writes until `stop` is called or the cache is closed. One worker of a queue is active, and the others stand by. */

@@ -292,29 +292,31 @@ class Load {
     const own = parts.scoped(tags);
     const scoped = store.tagsToStore(own, this.inherited, items.map(({ entry }) => entry));
     const allTags = [...own, ...this.inherited];
-    const isCacheable = store.acceptsTags(scoped);
-    // A load from before a failed invalidation still has its lease.
-    const isCurrent = isNewest && !store.backlog.hasAnyTag(allTags);
     const loadedAt = now();
     /** @type {import("./store.js").Loaded[]} */
     const storable = [];
-    /** @type {Item[]} */
+    /** @type {(() => Promise<void>)[]} */
     const unstored = [];
     const loaded = items.map((item) => {
       const { key, name, entry: { state, token, lease } } = item;
       const value = queued.has(name) ? queued.get(name) : byName ? byName.get(name) : result;
       const data = store.encode(value);
       const times = timesOf(call, value);
+      const stored = parts.withDeclared(key, scoped);
+      const known = stored === scoped ? allTags : [...stored, ...this.inherited];
+      const isCacheable = store.acceptsTags(stored);
+      // A load from before a failed invalidation still has its lease.
+      const isCurrent = isNewest && !store.backlog.hasAnyTag(known);
       /** @type {Item["entry"]} */
-      const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data), tags: allTags, freshUntil: times ? loadedAt + times.ttl : -Infinity };
-      if (!isCurrent || !isCacheable || !times) unstored.push(item);
+      const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data), tags: known, freshUntil: times ? loadedAt + times.ttl : -Infinity };
+      if (!isCurrent || !isCacheable || !times) unstored.push(() => (isCurrent ? store.decline(name, item.entry) : store.release(name, item.entry)));
       // A miss has no token only on a server without leases.
-      else if (token || state === "miss") storable.push({ name, entry, times });
+      else if (token || state === "miss") storable.push({ name, entry, times, tags: stored });
       if (!isCurrent || (isCacheable && times)) call.outcomes?.set(name, !isCurrent || state === "down" ? "failed" : "refused");
       return { key, name, entry };
     });
-    if (unstored.length) await Promise.all(unstored.map(({ name, entry }) => (isCurrent ? store.decline(name, entry) : store.release(name, entry))));
-    const outcomes = await store.write(storable, scoped);
+    if (unstored.length) await Promise.all(unstored.map((end) => end()));
+    const outcomes = await store.write(storable);
     outcomes.forEach((outcome, at) => call.outcomes?.set(storable[at].name, outcome));
     loaded.forEach(({ name, entry }, at) => {
       // The notice of this store may arrive after the caller's next read.

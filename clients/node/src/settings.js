@@ -1,16 +1,22 @@
 // The defaults and limits of the options.
 "use strict";
 const { defaultCodec } = require("./codecs.js");
+const { checkLifetime } = require("./lifetime.js");
 
 const MAX_WAIT = 2;
 
-/** @typedef {Required<Omit<import("./index.js").Options, "readClient">> & {readClient?: import("./index.js").Client}} Settings */
+/** @import { Options } from "./index.js" */
+/** @typedef {"readClient" | "ttl" | "stale" | "tags"} Optional */
+/** @typedef {Required<Omit<Options, Optional>> & Pick<Options, Optional>} Settings */
 
 /** @param {string} name @param {import("./index.js").Options} options @returns {Settings} */
 function settingsFor(name, options) {
   if (typeof name !== "string") throw new TypeError("a cache needs a name");
   /** @type {Settings} */
   const settings = {
+    ttl: undefined,
+    stale: undefined,
+    tags: undefined,
     codec: defaultCodec,
     tagScope: name,
     // The deadline must leave time for two waits and a load.
@@ -46,6 +52,8 @@ function settingsFor(name, options) {
   }
   if (!(settings.refreshPause >= 0 && settings.outageTtl >= 0)) throw new RangeError("refreshPause and outageTtl must be at least 0");
   if (settings.readClient && settings.localTtl) throw new TypeError("readClient cannot be combined with localTtl, because a copy from a replica could miss its notice");
+  checkLifetime({ ttl: settings.ttl ?? 1, stale: settings.stale });
+  if (settings.tags !== undefined && typeof settings.tags !== "function") throw new TypeError("the tags of a cache must be a function that takes a key");
   if (!(settings.compressAbove >= 0)) throw new RangeError("compressAbove must be at least 0");
   settings.requestTimeout = Math.min(settings.requestTimeout, settings.timeout);
   return settings;

@@ -14,7 +14,7 @@ const { millis, now, within } = require("./waiting.js");
  * @typedef {{tags: readonly string[], stale?: number}} Reader
  * @typedef {"stored" | "refused" | "failed"} Outcome What has become of a loaded value. The server refuses it if its lease has ended.
  * @typedef {{ttl: number, stale: number}} Times
- * @typedef {{name: string, entry: Entry, times: Times}} Loaded
+ * @typedef {{name: string, entry: Entry, times: Times, tags: string[]}} Loaded
  * @typedef {object} Entry What is known of a key.
  * @property {"hit" | "miss" | "busy" | "down" | "nested"} state
  * @property {number} validAt It reflects every invalidation that was acknowledged before this time.
@@ -488,13 +488,13 @@ class Store extends Requests {
 
   /**
    * Stores loaded values. An accepted token proves that a value was still valid when it was sent.
-   * @param {Loaded[]} values @param {string[]} tags @returns {Promise<Outcome[]>}
+   * @param {Loaded[]} values @returns {Promise<Outcome[]>}
    */
-  async write(values, tags) {
-    if (tags.length && values.some(({ entry }) => !entry.token)) throw new TagsUnsupported();
+  async write(values) {
+    if (values.some(({ entry, tags }) => tags.length && !entry.token)) throw new TagsUnsupported();
     const sent = now();
-    const batch = this.#isBatch(values) ? await this.#writeBatches(values, tags) : undefined;
-    const replies = values.map((it) => batch?.get(it) ?? this.#writeOne(it, tags).catch((error) => error));
+    const batch = this.#isBatch(values) ? await this.#writeBatches(values) : undefined;
+    const replies = values.map((it) => batch?.get(it) ?? this.#writeOne(it).catch((error) => error));
     const settled = batch?.size === values.length ? replies : await Promise.all(replies);
     return values.map(({ name, entry }, at) => {
       if (settled[at] instanceof Error) {
@@ -512,18 +512,20 @@ class Store extends Requests {
     });
   }
 
-  /** @param {Loaded} value @param {string[]} tags */
-  #writeOne({ name, entry: { data, token }, times }, tags) {
+  /** @param {Loaded} value */
+  #writeOne({ name, entry: { data, token }, times, tags }) {
     return token ? this.#set(name, data, times, tags, ["TOKEN", token.toString("latin1")]) : this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(times.ttl)}`);
   }
 
-  /** Returns the replies for the values that it has sent. Those of one command have the same options. @param {Loaded[]} values @param {string[]} tags */
-  async #writeBatches(values, tags) {
+  /** Returns the replies for the values that it has sent. Those of one command have the same options. @param {Loaded[]} values */
+  async #writeBatches(values) {
+    const { tags } = values[0];
     /** The groups of absent values have negative TTLs. @type {Map<number, Loaded[]>} */
     const groups = new Map();
     for (const value of values) {
       const { data, token } = value.entry;
-      if (!token || (data && data.length > this.#settings.compressAbove)) continue;
+      // A value with declared tags has an array of its own.
+      if (!token || value.tags !== tags || (data && data.length > this.#settings.compressAbove)) continue;
       const id = data ? value.times.ttl : -value.times.ttl;
       if (!groups.get(id)?.push(value)) groups.set(id, [value]);
     }

@@ -20,13 +20,13 @@ class WriteBehind {
   #stopper = new AbortController();
 
   /** @param {Cache} cache @param {(changes: any[]) => unknown} save @param {QueueOptions} options */
-  constructor(cache, save, { ttl, stale, refused = () => false, batchSize = 500, interval = 0.1, maxPending = 100_000, severalRegions = false, ...others }) {
+  constructor(cache, save, { ttl, stale, refused = () => false, batchSize = 500, interval = 0.1, maxPending = 100_000, severalRegions = false, ...others } = {}) {
     const [inside, [unknown]] = [insides.get(cache), Object.keys(others)];
     if (!inside || typeof save !== "function" || typeof refused !== "function") throw new TypeError("WriteBehind needs a Cache, and functions for save and refused");
     if (unknown) throw new TypeError(`unknown option '${unknown}'`);
     if (!(Number.isInteger(batchSize) && batchSize >= 1 && maxPending >= 1 && interval > 0)) throw new RangeError("batchSize and maxPending must be at least 1, and interval above 0");
     this.#lifetime = { ttl, stale };
-    checkLifetime(this.#lifetime);
+    checkLifetime({ ttl: ttl ?? 1, stale });
     this.#inside = inside;
     this.#queue = new WriteQueue(inside.parts.store, inside.prefix);
     this.#plan = { save, refused, batchSize, interval };

@@ -7,7 +7,7 @@ from typing import Any, ParamSpec, Protocol, Self, TypeVar, Unpack, cast
 from ._core import Key
 from ._engine import Engine
 from ._globs import escaped
-from ._lifetime import Lifetime, Seconds, Ttl
+from ._lifetime import Seconds, Ttl
 from ._loading import Call
 from ._options import Options, settings_for
 from ._runtime import Tasks, Threads, Work, finish
@@ -51,19 +51,18 @@ class Cache:
 
     def __init__(self, client: Client, name: str, **options: Unpack[Options]) -> None:
         self._engine = open_engine(Threads, client, name, options)
-        self._timeout = self._engine.settings.timeout
 
     def get_or_load(
         self,
         key: K,
         loader: Callable[[K], V],
         *,
-        ttl: Ttl,
+        ttl: Ttl | None = None,
         stale: Seconds | None = None,
         tags: Sequence[str] = (),
     ) -> V:
         """Returns the cached value, or else caches and returns `loader(key)`. None is cached too."""
-        value: V = finish(self._engine.get(key, Call(loader, ttl, stale, tags, self._timeout)))
+        value: V = finish(self._engine.get(key, self._engine.call(loader, (key,), ttl, stale, tags)))
         return value
 
     def get_many_or_load(
@@ -71,66 +70,74 @@ class Cache:
         keys: Iterable[K],
         loader: Callable[[list[K]], Mapping[K, V]],
         *,
-        ttl: Ttl,
+        ttl: Ttl | None = None,
         stale: Seconds | None = None,
         tags: Sequence[str] = (),
     ) -> dict[K, V | None]:
         """Loads the missing keys together. A key that the loader leaves out is cached as None."""
-        return finish(self._engine.get_many(keys, Call(loader, ttl, stale, tags, self._timeout)))
+        return finish(self._engine.get_batch(keys, lambda it: self._engine.call(loader, it, ttl, stale, tags)))
 
     def warm(
         self,
         keys: Iterable[K],
         loader: Callable[[list[K]], Mapping[K, V]],
         *,
-        ttl: Ttl,
+        ttl: Ttl | None = None,
         stale: Seconds | None = None,
         tags: Sequence[str] = (),
         batch_size: int = 100,
     ) -> int:
         """Loads the keys that are missing or stale, one batch at a time, and returns how many it has stored. It fails if the cache or the loader does."""
-        return finish(self._engine.warm(keys, lambda: Call(loader, ttl, stale, tags, self._timeout), batch_size))
+        return finish(self._engine.warm(keys, lambda it: self._engine.call(loader, it, ttl, stale, tags), batch_size))
 
     def get(self, key: Key, default: Any = None) -> Any:
         """Returns the fresh cached value, or else `default`, as also in an outage. It neither loads nor waits."""
         return finish(self._engine.peek(key, default))
 
-    def set(self, key: Key, value: Any, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()) -> None:
+    def set(
+        self, key: Key, value: Any, *, ttl: Ttl | None = None, stale: Seconds | None = None, tags: Sequence[str] = ()
+    ) -> None:
         """Caches a value that the database has committed, and voids the key's running loads."""
-        finish(self._engine.put({key: value}, Lifetime(ttl, stale), tags))
+        finish(self._engine.put({key: value}, ttl, stale, tags))
 
     def set_many(
-        self, values: Mapping[K, Any], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()
+        self, values: Mapping[K, Any], *, ttl: Ttl | None = None, stale: Seconds | None = None, tags: Sequence[str] = ()
     ) -> None:
         """Does what `set` does for several keys, in one round trip. It is not atomic."""
-        finish(self._engine.put(values, Lifetime(ttl, stale), tags))
+        finish(self._engine.put(values, ttl, stale, tags))
 
     def write_through(
         self,
         key: K,
         write: Callable[[K], V],
         *,
-        ttl: Ttl,
+        ttl: Ttl | None = None,
         stale: Seconds | None = None,
         tags: Sequence[str] = (),
         version: Callable[[V], int] | None = None,
     ) -> V:
         """Runs `write(key)`, which commits a change and returns the new value, and caches that unless another write may be newer."""
-        value: V = finish(self._engine.write_through(key, write, Lifetime(ttl, stale), tags, version))
+        value: V = finish(self._engine.write_through(key, write, ttl, stale, tags, version))
         return value
 
     def refresh(
-        self, key: K, loader: Callable[[K], V], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()
+        self,
+        key: K,
+        loader: Callable[[K], V],
+        *,
+        ttl: Ttl | None = None,
+        stale: Seconds | None = None,
+        tags: Sequence[str] = (),
     ) -> V:
         """Loads and caches a value even if the cached one is fresh, which other callers get meanwhile. It fails if the cache or the loader does."""
-        value: V = finish(self._engine.refresh(key, Call(loader, ttl, stale, tags, self._timeout)))
+        value: V = finish(self._engine.refresh(key, self._engine.call(loader, (key,), ttl, stale, tags)))
         return value
 
     def cached(
         self,
         key: str,
         *,
-        ttl: Ttl,
+        ttl: Ttl | None = None,
         stale: Seconds | None = None,
         tags: Sequence[str] = (),
         ignore: Sequence[str] = (),
@@ -140,6 +147,7 @@ class Cache:
         def decorate(function: Callable[P, V]) -> CachedFunction[P, V, None]:
             template = Template(function, key, tags, ignore)
             template.claim(self._engine.runtime.client, self._engine.prefix, self._engine.names)
+            lifetime = self._engine.kinds.declare(template, ttl, stale)
 
             @functools.wraps(function)
             def wrapper(*args: P.args, **kwargs: P.kwargs) -> V:
@@ -147,7 +155,8 @@ class Cache:
                 if name is None:
                     with self._engine.uncached(names):
                         return function(*args, **kwargs)
-                return self.get_or_load(name, lambda _: function(*args, **kwargs), ttl=ttl, stale=stale, tags=names)
+                call = Call(lambda _: function(*args, **kwargs), lifetime, names, self._engine.settings.timeout)
+                return cast(V, finish(self._engine.get(name, call)))
 
             # The result stays a plain function, which frameworks can inspect.
             vars(wrapper)["invalidate"] = lambda *args, **kwargs: self.invalidate(*template.keys_for(args, kwargs))
@@ -187,19 +196,18 @@ class AsyncCache:
 
     def __init__(self, client: Client, name: str, **options: Unpack[Options]) -> None:
         self._engine = open_engine(Tasks, client, name, options)
-        self._timeout = self._engine.settings.timeout
 
     async def get_or_load(
         self,
         key: K,
         loader: Callable[[K], Awaitable[V]],
         *,
-        ttl: Ttl,
+        ttl: Ttl | None = None,
         stale: Seconds | None = None,
         tags: Sequence[str] = (),
     ) -> V:
         """Returns the cached value, or else caches and returns `loader(key)`. None is cached too."""
-        value: V = await self._engine.get(key, Call(loader, ttl, stale, tags, self._timeout))
+        value: V = await self._engine.get(key, self._engine.call(loader, (key,), ttl, stale, tags))
         return value
 
     async def get_many_or_load(
@@ -207,54 +215,54 @@ class AsyncCache:
         keys: Iterable[K],
         loader: Callable[[list[K]], Awaitable[Mapping[K, V]]],
         *,
-        ttl: Ttl,
+        ttl: Ttl | None = None,
         stale: Seconds | None = None,
         tags: Sequence[str] = (),
     ) -> dict[K, V | None]:
         """Loads the missing keys together. A key that the loader leaves out is cached as None."""
-        return await self._engine.get_many(keys, Call(loader, ttl, stale, tags, self._timeout))
+        return await self._engine.get_batch(keys, lambda it: self._engine.call(loader, it, ttl, stale, tags))
 
     async def warm(
         self,
         keys: Iterable[K],
         loader: Callable[[list[K]], Awaitable[Mapping[K, V]]],
         *,
-        ttl: Ttl,
+        ttl: Ttl | None = None,
         stale: Seconds | None = None,
         tags: Sequence[str] = (),
         batch_size: int = 100,
     ) -> int:
         """Loads the keys that are missing or stale, one batch at a time, and returns how many it has stored. It fails if the cache or the loader does."""
-        return await self._engine.warm(keys, lambda: Call(loader, ttl, stale, tags, self._timeout), batch_size)
+        return await self._engine.warm(keys, lambda it: self._engine.call(loader, it, ttl, stale, tags), batch_size)
 
     async def get(self, key: Key, default: Any = None) -> Any:
         """Returns the fresh cached value, or else `default`, as also in an outage. It neither loads nor waits."""
         return await self._engine.peek(key, default)
 
     async def set(
-        self, key: Key, value: Any, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()
+        self, key: Key, value: Any, *, ttl: Ttl | None = None, stale: Seconds | None = None, tags: Sequence[str] = ()
     ) -> None:
         """Caches a value that the database has committed, and voids the key's running loads."""
-        await self._engine.put({key: value}, Lifetime(ttl, stale), tags)
+        await self._engine.put({key: value}, ttl, stale, tags)
 
     async def set_many(
-        self, values: Mapping[K, Any], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()
+        self, values: Mapping[K, Any], *, ttl: Ttl | None = None, stale: Seconds | None = None, tags: Sequence[str] = ()
     ) -> None:
         """Does what `set` does for several keys, in one round trip. It is not atomic."""
-        await self._engine.put(values, Lifetime(ttl, stale), tags)
+        await self._engine.put(values, ttl, stale, tags)
 
     async def write_through(
         self,
         key: K,
         write: Callable[[K], Awaitable[V]],
         *,
-        ttl: Ttl,
+        ttl: Ttl | None = None,
         stale: Seconds | None = None,
         tags: Sequence[str] = (),
         version: Callable[[V], int] | None = None,
     ) -> V:
         """Runs `write(key)`, which commits a change and returns the new value, and caches that unless another write may be newer."""
-        value: V = await self._engine.write_through(key, write, Lifetime(ttl, stale), tags, version)
+        value: V = await self._engine.write_through(key, write, ttl, stale, tags, version)
         return value
 
     async def refresh(
@@ -262,19 +270,19 @@ class AsyncCache:
         key: K,
         loader: Callable[[K], Awaitable[V]],
         *,
-        ttl: Ttl,
+        ttl: Ttl | None = None,
         stale: Seconds | None = None,
         tags: Sequence[str] = (),
     ) -> V:
         """Loads and caches a value even if the cached one is fresh, which other callers get meanwhile. It fails if the cache or the loader does."""
-        value: V = await self._engine.refresh(key, Call(loader, ttl, stale, tags, self._timeout))
+        value: V = await self._engine.refresh(key, self._engine.call(loader, (key,), ttl, stale, tags))
         return value
 
     def cached(
         self,
         key: str,
         *,
-        ttl: Ttl,
+        ttl: Ttl | None = None,
         stale: Seconds | None = None,
         tags: Sequence[str] = (),
         ignore: Sequence[str] = (),
@@ -284,6 +292,7 @@ class AsyncCache:
         def decorate(function: Callable[P, Awaitable[V]]) -> CachedFunction[P, Work[V], Work[None]]:
             template = Template(function, key, tags, ignore)
             template.claim(self._engine.runtime.client, self._engine.prefix, self._engine.names)
+            lifetime = self._engine.kinds.declare(template, ttl, stale)
 
             @functools.wraps(function)
             async def wrapper(*args: P.args, **kwargs: P.kwargs) -> V:
@@ -291,9 +300,8 @@ class AsyncCache:
                 if name is None:
                     with self._engine.uncached(names):
                         return await function(*args, **kwargs)
-                return await self.get_or_load(
-                    name, lambda _: function(*args, **kwargs), ttl=ttl, stale=stale, tags=names
-                )
+                call = Call(lambda _: function(*args, **kwargs), lifetime, names, self._engine.settings.timeout)
+                return cast(V, await self._engine.get(name, call))
 
             vars(wrapper)["invalidate"] = lambda *args, **kwargs: self.invalidate(*template.keys_for(args, kwargs))
             return cast(CachedFunction[P, Work[V], Work[None]], wrapper)

@@ -8,6 +8,8 @@ from uuid import UUID
 
 from ._connections import is_in_memory
 from ._crowd import Crowd
+from ._kinds import UNKNOWN_TAGS, Kinds
+from ._lifetime import Lifetime, Seconds, Ttl
 from ._local import Local
 from ._names import Names
 from ._options import CacheError
@@ -27,6 +29,7 @@ class Core:
         self.store, self.runtime, self.settings = store, store.runtime, store.settings
         self.prefix, self.scope, self.limited_with = prefix, store.settings.tag_scope or "", limited_with
         self.names = Names(self.runtime.client, prefix)
+        self.kinds = Kinds(self.settings)
         self.is_closed = False
         self.pending: Pending | None = None
         self.reset()
@@ -57,6 +60,20 @@ class Core:
 
     def scoped(self, tags: Iterable[str]) -> list[str]:
         return scoped_tags(self.scope, tags)
+
+    def lifetime(self, keys: Iterable[Key], ttl: Ttl | None, stale: Seconds | None) -> Lifetime:
+        if ttl is not None:
+            return Lifetime(ttl, self.settings.stale if stale is None else stale)
+        return self.kinds.lifetime([self.name(it) for it in keys], ttl, stale)
+
+    def with_declared(self, key: Key, name: str, tags: tuple[str, ...], has_own: bool) -> tuple[str, ...] | None:
+        """Adds the key's declared tags to those of its call. Returns None if the value must not be stored, as its tags are unknown."""
+        if not self.kinds.has_tags:
+            return tags
+        if (declared := self.kinds.tags(key, name, has_own)) is None:
+            self.store.warn_once(UNKNOWN_TAGS)
+            return None
+        return tuple(dict.fromkeys([*tags, *self.scoped(declared)]))
 
     def crowd(self, name: str) -> Crowd:
         return self.crowds.get(name) or self.crowds.setdefault(name, Crowd())

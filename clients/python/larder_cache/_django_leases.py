@@ -2,7 +2,7 @@
 
 import math
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
@@ -19,6 +19,7 @@ from ._django_reads import Reads, is_session
 from ._django_values import PlainValues, Rendered, is_value, own_patterns
 from ._engine import Engine
 from ._globs import escaped
+from ._lifetime import Lifetime
 from ._loading import Call
 from ._options import CacheError, TagsUnsupported, settings_for
 from ._renders import Renders
@@ -116,7 +117,16 @@ class Leases(BaseCache):
     def renders(self) -> Renders:
         return self._engines.renders
 
-    def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+    def get_or_set(
+        self,
+        key: Any,
+        default: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *,
+        tags: Sequence[str] = (),
+    ) -> Any:
+        """A value with tags is returned only by this method, and is missing to `get`."""
         ttl = self._seconds(timeout)
         if ttl == 0:
             return super().get_or_set(key, default, timeout, version)
@@ -127,7 +137,11 @@ class Leases(BaseCache):
             has_loaded = True
             return default() if callable(default) else default
 
-        call = Call(load, ttl or math.inf, 0, (), store.settings.timeout)
+        call = Call(load, Lifetime(ttl or math.inf, 0), tags, store.settings.timeout)
+        # Without a lease, no tag could invalidate the value. And a transaction must not read what it has invalidated.
+        if tags and (not self.takes_leases or self.renders.store.hides(name)):
+            with self._engines.values.uncached(tags):
+                return load(name)
         value = finish(self._engines.values.get(name, call))
         if has_loaded and not store.is_failing(name) and not store.is_outdated(name) and not store.hides(name):
             # The key now holds a value, even if it was once taken with `add`.
@@ -140,9 +154,9 @@ class Leases(BaseCache):
         return value
 
     async def aget_or_set(
-        self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+        self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, **options: Any
     ) -> Any:
-        return await sync_to_async(self.get_or_set)(key, default, timeout, version)
+        return await sync_to_async(self.get_or_set)(key, default, timeout, version, **options)
 
     def delete_on_commit(self, key: Any, version: int | None = None, using: str | None = None) -> None:
         """Deletes a key when the transaction of the database `using` commits, or at once outside a transaction.
@@ -372,5 +386,5 @@ class Leases(BaseCache):
         return self._engines.values.stats()
 
     def invalidate_tags(self, *tags: str) -> None:
-        """Invalidates the pages and fragments with any of the tags. After a `CacheError`, the back end repeats that by itself."""
+        """Invalidates the pages, fragments and values with any of the tags. After a `CacheError`, the back end repeats that by itself."""
         finish(self.renders.engine.invalidate_tags(tags))

@@ -17,6 +17,7 @@ from django.core.exceptions import ImproperlyConfigured
 from redis.exceptions import NoPermissionError, ResponseError
 
 from ._globs import escaped
+from ._lifetime import Terms
 from ._requests import is_unknown, says
 from ._runtime import Command, now
 from ._store import ENTRY_MAGIC, Entry, Store, millis
@@ -72,10 +73,10 @@ class PlainValues(Store):
         data: object = self.settings.codec.dumps(value)
         return data if isinstance(data, bytes) else str(data).encode()
 
-    def write_command(self, name: str, entry: Entry, ttl: float, stale: float, tags: Sequence[str]) -> Command:
-        if tags:
-            return super().write_command(name, entry, min(ttl, FOREVER), stale, tags)
-        expiry: Command = () if ttl == math.inf else ("PX", millis(ttl))
+    def write_command(self, name: str, entry: Entry, terms: Terms) -> Command:
+        if terms.tags:
+            return super().write_command(name, entry, terms._replace(ttl=min(terms.ttl, FOREVER)))
+        expiry: Command = () if terms.ttl == math.inf else ("PX", millis(terms.ttl))
         if entry.token:
             return ("EVAL", SET_IF_LEASED, 1, name, entry.token, entry.data or b"", *expiry)
         return ("EVAL", RUN, 1, name, "SET", entry.data or b"", "NX", *expiry)

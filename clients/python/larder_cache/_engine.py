@@ -20,20 +20,21 @@ from ._changes import changes
 from ._core import Core, Key
 from ._frameworks import django_transaction, is_in_transaction, open_transactions
 from ._globs import escaped
-from ._lifetime import Lifetime
+from ._lifetime import Lifetime, Seconds, Ttl
 from ._loading import TOO_LATE, Call, checked_tags
 from ._local import Local, tag_changes
 from ._miss import Miss, load_first
 from ._options import CacheError, CacheTimeout
-from ._parts import builders
+from ._parts import Parts, builders
 from ._refreshes import Refreshes
 from ._replicas import Replicas
 from ._requests import KNOWN_OUTAGE
 from ._runtime import Command, Threads, Work, finish, log, now
 from ._sessions import watch_sessions
-from ._store import Entry, Outcome, Store, refuse_shared
+from ._store import Entry, Outcome, Store, TagsOf, refuse_shared
 from ._writes import Since
 
+NewCall = Callable[[list[Any]], Call]
 REFRESH_CHECKS_MAX = 1000
 UNWARMED = "the loaded values cannot be stored: the cache is unavailable or full, or a failed invalidation is still being repeated"
 DEFERRED = "An invalidation at the end of a transaction failed, and is repeated in the background"
@@ -75,6 +76,16 @@ class Engine(Core):
 
     def stats(self) -> dict[str, float]:
         return {**self.store.counts, "queued_invalidations": self.store.backlog.length()}
+
+    def call(
+        self,
+        loader: Callable[[Any], Any],
+        keys: Iterable[Key],
+        ttl: Ttl | None,
+        stale: Seconds | None,
+        tags: Sequence[str],
+    ) -> Call:
+        return Call(loader, self.lifetime(keys, ttl, stale), tags, self.settings.timeout)
 
     async def kept(self, local: Local, name: str, ttl: float) -> Entry | None:
         # A notice may still be on its way, and a loader would store what it builds from the old copy for a whole TTL.
@@ -170,9 +181,13 @@ class Engine(Core):
             return (await self.miss(call, {name: key}, {name: entry}))[name]
         return self.served(name, entry, call.tags)
 
-    async def get_many(self, keys: Iterable[Any], call: Call) -> dict[Any, Any]:
+    async def get_batch(self, keys: Iterable[Any], new_call: NewCall) -> dict[Any, Any]:
         if isinstance(keys, str):
             raise TypeError("keys must be a list")
+        self.check_open()
+        return await self.get_many(batch, new_call(batch)) if (batch := list(keys)) else {}
+
+    async def get_many(self, keys: list[Any], call: Call) -> dict[Any, Any]:
         self.check_open()
         call.is_batch = True
         names = {key: self.name(key) for key in keys}
@@ -263,7 +278,7 @@ class Engine(Core):
             raise CacheError(UNWARMED)
         return value
 
-    async def warm(self, keys: Iterable[Any], new_call: Callable[[], Call], batch_size: int) -> int:
+    async def warm(self, keys: Iterable[Any], new_call: NewCall, batch_size: int) -> int:
         """Each batch is a call with a deadline of its own. Only one runs at a time, which spares the source."""
         if isinstance(keys, str):
             raise TypeError("keys must be a list")
@@ -272,10 +287,10 @@ class Engine(Core):
         self.check_open()
         rest, stored = iter(keys), 0
         while batch := list(itertools.islice(rest, batch_size)):
-            outcomes = await self.warm_batch(batch, new_call())
+            outcomes = await self.warm_batch(batch, new_call(batch))
             # An invalidation or a restart of the server has ended these leases.
             if refused := [key for key in batch if outcomes.get(self.name(key)) == "refused"]:
-                outcomes |= await self.warm_batch(refused, new_call())
+                outcomes |= await self.warm_batch(refused, new_call(refused))
             stored += list(outcomes.values()).count("stored")
         return stored
 
@@ -319,19 +334,23 @@ class Engine(Core):
             if self.flights.get(name) is flight:
                 del self.flights[name]
 
-    async def put(self, values: Mapping[Any, Any], lifetime: Lifetime, tags: Sequence[str]) -> None:
+    def tags_of(self, keys: dict[str, Any], own: Sequence[str], inherited: Iterable[str] = ()) -> TagsOf:
+        common = tuple(dict.fromkeys([*self.scoped(checked_tags(own)), *inherited]))
+        return lambda name: self.with_declared(keys[name], name, common, bool(own))
+
+    async def put(self, values: Mapping[Any, Any], ttl: Ttl | None, stale: Seconds | None, tags: Sequence[str]) -> None:
         self.check_open()
-        by_name = {self.name(key): value for key, value in values.items()}
-        if by_name:
-            await self.invalidating(
-                self.store.put(by_name, lifetime, self.scoped(checked_tags(tags))), KEYS, list(by_name)
-            )
+        if keys := {self.name(key): key for key in values}:
+            by_name = {name: values[key] for name, key in keys.items()}
+            lifetime, tags_of = self.lifetime(values, ttl, stale), self.tags_of(keys, tags)
+            await self.invalidating(self.store.put(by_name, lifetime, tags_of), KEYS, list(keys))
 
     async def write_through(
         self,
         key: Key,
         write: Callable[[Any], Any],
-        lifetime: Lifetime,
+        ttl: Ttl | None,
+        stale: Seconds | None,
         tags: Sequence[str],
         version: Callable[[Any], int] | None,
     ) -> Any:
@@ -339,10 +358,15 @@ class Engine(Core):
             raise TypeError(
                 "a cache with a WriteBehind takes no write_through, because an older queued write would undo it: call its write"
             )
-        name, scoped = self.name(key), self.scoped(checked_tags(tags))
+        name, lifetime = self.name(key), self.lifetime([key], ttl, stale)
+        # An invalid tag is refused before the write.
+        self.scoped(checked_tags(tags))
+        parts = Parts(tags)
         token = await self.reserve(name)
         try:
-            value = await self.runtime.call(write, key)
+            with parts:
+                value = await self.runtime.call(write, key)
+            tags_of = self.tags_of({name: key}, parts.own, parts.inherited)
             condition = version_option(version(value)) if version and value is not None else ()
         except BaseException as error:
             self.repeat_after_transactions(KEYS, [name])
@@ -352,7 +376,7 @@ class Engine(Core):
         if isinstance(self.runtime, Threads) and is_in_transaction():
             self.repeat_after_transactions(KEYS, [name])
             token = None
-        await self.fill(name, token, value, lifetime, scoped, condition)
+        await self.fill(name, token, value, lifetime, tags_of, condition)
         return value
 
     async def reserve(self, name: str) -> bytes | None:
@@ -377,13 +401,13 @@ class Engine(Core):
         token: bytes | None,
         value: Any,
         lifetime: Lifetime,
-        tags: Sequence[str],
+        tags_of: TagsOf,
         condition: Command = (),
     ) -> None:
         """Ends a write that has succeeded. None is not cached, because a function that returns nothing has not deleted its row."""
         is_stored = token and value is not None
         work = (
-            self.store.put({name: value}, lifetime, tags, ("TOKEN", token or b"", *condition))
+            self.store.put({name: value}, lifetime, tags_of, ("TOKEN", token or b"", *condition))
             if is_stored
             else self.store.delete([name])
         )

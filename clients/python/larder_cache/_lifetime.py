@@ -11,9 +11,12 @@ Seconds = float | timedelta
 Ttl = Seconds | Callable[[Any], Seconds]
 
 
-class Times(NamedTuple):
+class Terms(NamedTuple):
+    """What a value is stored with. The tags have their scopes."""
+
     ttl: float
     stale: float
+    tags: tuple[str, ...]
 
 
 def seconds(time: Any, name: str) -> float:
@@ -36,7 +39,7 @@ class Lifetime:
         if not (self.ttl > 0 and self.stale >= 0):
             raise ValueError("ttl must be above 0, and stale at least 0")
 
-    def of(self, value: Any) -> Times | None:
+    def of(self, value: Any, tags: tuple[str, ...]) -> Terms | None:
         """Returns None for a value that must not be stored."""
         ttl = self.ttl
         if self.choose:
@@ -44,4 +47,4 @@ class Lifetime:
             if not ttl < math.inf:
                 raise ValueError("the function 'ttl' must return a finite time, or 0 for a value that is not stored")
         # A time that is computed from an expiry date may already be over.
-        return Times(ttl, self.stale) if ttl > 0 else None
+        return Terms(ttl, self.stale, tags) if ttl > 0 else None

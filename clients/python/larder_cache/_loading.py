@@ -9,7 +9,7 @@ from typing import Any
 from ._core import Core
 from ._crowd import Crowd, Running
 from ._frameworks import as_request
-from ._lifetime import Lifetime, Seconds, Ttl
+from ._lifetime import Lifetime, Terms
 from ._options import CacheTimeout
 from ._parts import Parts, builders
 from ._runtime import Tasks, now
@@ -34,10 +34,10 @@ def checked_tags(tags: Sequence[str]) -> Sequence[str]:
 class Call:
     __slots__ = ("began", "deadline", "is_batch", "is_warming", "lifetime", "loader", "outcomes", "tags")
 
-    def __init__(
-        self, loader: Callable[[Any], Any], ttl: Ttl, stale: Seconds | None, tags: Sequence[str], timeout: float
-    ) -> None:
-        self.loader, self.lifetime, self.tags = loader, Lifetime(ttl, stale), checked_tags(tags)
+    def __init__(self, loader: Callable[[Any], Any], lifetime: Lifetime, tags: Sequence[str], timeout: float) -> None:
+        self.loader = loader
+        self.lifetime = lifetime
+        self.tags = checked_tags(tags)
         self.is_batch = self.is_warming = False
         self.outcomes: dict[str, Outcome] = {}
         self.began = now()
@@ -269,33 +269,42 @@ class Load:
     async def store_values(self, values: dict[str, Any], began: float, is_newest: bool) -> dict[str, Entry]:
         call, store = self.call, self.store
         own_tags = self.engine.scoped(self.parts.own) if self.parts.own else []
-        all_tags = [*own_tags, *self.parts.inherited]
-        tags = all_tags and store.tags_to_store(own_tags, self.parts.inherited, self.entries.values())
-        is_cacheable = store.accepts_tags(tags)
-        loaded, storable, declined, times = {}, {}, {}, {}
+        common = (
+            tuple(store.tags_to_store(own_tags, self.parts.inherited, self.entries.values()))
+            if own_tags or self.parts.inherited
+            else ()
+        )
+        loaded: dict[str, Entry] = {}
+        storable: dict[str, Entry] = {}
+        declined: dict[str, Entry] = {}
+        released: dict[str, Entry] = {}
+        terms: dict[str, Terms] = {}
         for name, old in self.entries.items():
             data = store.encode(values[name])
-            entry = loaded[name] = Entry(
-                "hit", began, data, old.token, store.decode(data), lease=old.lease, tags=all_tags
-            )
-            chosen = call.lifetime.of(values[name])
+            tags = self.engine.with_declared(self.keys[name], name, common, bool(own_tags))
+            entry = loaded[name] = Entry("hit", began, data, old.token, store.decode(data), lease=old.lease)
+            entry.tags = [*(tags or common), *self.parts.inherited]
+            chosen = call.lifetime.of(values[name], tags or ())
             entry.fresh_until = now() + chosen.ttl if chosen else -math.inf
-            if not chosen or not is_cacheable:
+            if not chosen or tags is None or not store.accepts_tags(tags):
                 declined[name] = old
                 continue
-            times[name] = chosen
+            terms[name] = chosen
             call.outcomes[name] = "failed" if old.state == "down" else "refused"
             # A miss has no token only on a server without leases.
-            if old.token or old.state == "miss":
+            if not old.token and old.state != "miss":
+                continue
+            # A load from before a failed invalidation still has its lease.
+            if is_newest and not (entry.tags and store.backlog.has_any_tag(entry.tags)):
                 storable[name] = entry
+            else:
+                released[name] = entry
+                call.outcomes[name] = "failed"
         if declined:
             await store.decline(declined)
-        # A load from before a failed invalidation still has its lease.
-        if is_newest and not (all_tags and store.backlog.has_any_tag(all_tags)):
-            call.outcomes |= await store.write(storable, times, tags)
-        else:
-            call.outcomes |= dict.fromkeys(storable, "failed")
-            await store.release(storable)
+        if released:
+            await store.release(released)
+        call.outcomes |= await store.write(storable, terms)
         if self.engine.outage:
             for name, entry in loaded.items():
                 self.engine.outage.keep(name, entry)

@@ -1,16 +1,20 @@
 """Options and errors."""
 
 import math
+import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from importlib.util import find_spec
+from string import Formatter
 from typing import Any, TypedDict
 
 from ._codecs import Codec, DefaultCodec
 from ._connections import is_cluster
-from ._lifetime import Seconds, seconds
+from ._lifetime import Lifetime, Seconds, Ttl, seconds
 
+# Format strings with the field `key`, or a function that takes the key.
+KeyTags = Sequence[str] | Callable[[Any], Sequence[str]]
 MAX_WAIT = 2
 REQUEST_TIMEOUT = 2
 TIMES = ("max_wait", "timeout", "request_timeout", "lease", "max_load_time", "refresh_pause", "local_ttl", "outage_ttl")
@@ -31,6 +35,9 @@ class TagsUnsupported(CacheError):
 class Options(TypedDict, total=False):
     """The keyword arguments of a cache, which the README describes. Times are seconds or `timedelta`."""
 
+    ttl: Ttl
+    stale: Seconds
+    tags: KeyTags
     codec: Codec
     tag_scope: str
     max_wait: Seconds
@@ -55,6 +62,9 @@ class Options(TypedDict, total=False):
 
 @dataclass(frozen=True, slots=True)
 class Settings:
+    ttl: Ttl | None = None
+    stale: Seconds | None = None
+    tags: KeyTags = ()
     codec: Codec = field(default_factory=DefaultCodec)
     tag_scope: str | None = None
     max_wait: float = MAX_WAIT
@@ -77,6 +87,14 @@ class Settings:
     on_event: Callable[[str], object] | None = None
 
     def __post_init__(self) -> None:
+        Lifetime(1 if self.ttl is None else self.ttl, self.stale)
+        if isinstance(self.tags, str):
+            raise TypeError("tags must be a list of strings, or a function")
+        for tag in () if callable(self.tags) else self.tags:
+            if any(
+                field is not None and re.split(r"[.\[]", field)[0] != "key" for _, field, _, _ in Formatter().parse(tag)
+            ):
+                raise ValueError(f"the tag {tag!r} of a cache can only have the field {{key}}")
         for name in (
             "timeout",
             "max_wait",

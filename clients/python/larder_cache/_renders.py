@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from ._engine import Engine
-from ._lifetime import Times
+from ._lifetime import Terms
 from ._loading import TOO_LATE
 from ._miss import SLOW
 from ._options import CacheTimeout
@@ -90,7 +90,7 @@ class Renders:
             await self.decline(name, entry)
         elif entry.token or entry.state == "miss":
             await self.store.write(
-                {name: replace(entry, data=self.store.encode(value))}, {name: Times(ttl, stale)}, scoped
+                {name: replace(entry, data=self.store.encode(value))}, {name: Terms(ttl, stale, tuple(scoped))}
             )
 
     async def decline(self, name: str, entry: Entry, is_gone: bool = False, has_failed: bool = False) -> None:
@@ -100,4 +100,4 @@ class Renders:
                 self.store.rest([name])
             await self.store.release({name: entry})
         elif entry.token and (entry.value or entry.state != "hit"):
-            await self.store.write({name: replace(entry, data=None)}, {name: Times(0.001, MARKER_LIFE)}, ())
+            await self.store.write({name: replace(entry, data=None)}, {name: Terms(0.001, MARKER_LIFE, ())})

@@ -11,7 +11,7 @@ from typing import Any, Literal
 
 from ._codecs import TypedJson
 from ._connections import ask_patiently, is_in_memory
-from ._lifetime import Lifetime, Times
+from ._lifetime import Lifetime, Terms
 from ._options import CacheError, Settings, TagsUnsupported
 from ._orphans import Orphan, Orphans
 from ._parts import builders
@@ -58,6 +58,8 @@ return stored"""
 SHARED = "cannot be merged between regions"
 OTHER_FORMAT = ("not a cache entry", "larder-client", "entry is damaged")
 NO_TAGS = "tags need Larder on every node"
+# Gives the tags of a key with their scopes, or None if they are unknown.
+TagsOf = Callable[[str], tuple[str, ...] | None]
 # What has become of a loaded value. The server refuses it if its lease has ended.
 Outcome = Literal["stored", "refused", "failed"]
 
@@ -467,17 +469,15 @@ class Store(Requests):
             self.count("refused_stores")
         return len(tags) <= TAGS_MAX
 
-    def write_command(self, name: str, entry: Entry, ttl: float, stale: float, tags: Sequence[str]) -> Command:
+    def write_command(self, name: str, entry: Entry, terms: Terms) -> Command:
         if not entry.token:
-            if tags:
+            if terms.tags:
                 raise TagsUnsupported(NO_TAGS)
-            return ("SET", name, PLAIN_ABSENT if entry.data is None else entry.data, "PX", millis(ttl))
-        return self.set_command(name, entry.data, ttl, stale, tags, ("TOKEN", entry.token))
+            return ("SET", name, PLAIN_ABSENT if entry.data is None else entry.data, "PX", millis(terms.ttl))
+        return self.set_command(name, entry.data, terms, ("TOKEN", entry.token))
 
-    def set_command(
-        self, name: str, data: bytes | None, ttl: float, stale: float, tags: Sequence[str], token: Command
-    ) -> Command:
-        options = (*token, *self.store_options(ttl, stale, data is None, tags))
+    def set_command(self, name: str, data: bytes | None, terms: Terms, token: Command) -> Command:
+        options = (*token, *self.store_options(terms, data is None))
         if data and self.is_large(data):
             packed = import_module("lz4.block").compress(data)
             if len(packed) < 0.9 * len(data):
@@ -487,7 +487,8 @@ class Store(Requests):
     def is_large(self, data: bytes | None) -> bool:
         return self.compress_above is not None and len(data or b"") > self.compress_above
 
-    def store_options(self, ttl: float, stale: float, is_absent: bool, tags: Sequence[str]) -> Command:
+    def store_options(self, terms: Terms, is_absent: bool) -> Command:
+        ttl, stale, tags = terms
         options: Command = (b"TTL", millis(ttl), b"JITTER", round(self.settings.jitter * 100))
         if stale:
             options += ("STALE", millis(stale))
@@ -496,37 +497,34 @@ class Store(Requests):
         return (*options, "TAGS", len(tags), *tags) if tags else options
 
     async def put(
-        self, values: Mapping[str, Any], lifetime: Lifetime, tags: Sequence[str], condition: Command = ()
+        self, values: Mapping[str, Any], lifetime: Lifetime, tags_of: TagsOf, condition: Command = ()
     ) -> None:
         """Stores values from their writer, which ends the lease of any running load. Where that fails, the old value is deleted."""
         stored, began = set[str](), {name: self.backlog.writes.begin(name) for name in values}
         try:
-            chosen = {
-                name: (self.encode(value), *times) for name, value in values.items() if (times := lifetime.of(value))
-            }
-            if chosen and self.accepts_tags(tags):
-                stored = await self.try_put(chosen, tags, condition)
+            chosen = {}
+            for name, value in values.items():
+                tags = tags_of(name)
+                if tags is not None and (terms := lifetime.of(value, tags)) and self.accepts_tags(tags):
+                    chosen[name] = self.encode(value), terms
+            stored = await self.try_put(chosen, condition)
         finally:
             for name, time in began.items():
                 self.backlog.writes.end(name, time, name in stored)
             await self.delete([name for name in values if name not in stored])
 
-    async def try_put(
-        self, values: dict[str, tuple[bytes | None, float, float]], tags: Sequence[str], condition: Command
-    ) -> set[str]:
+    async def try_put(self, values: dict[str, tuple[bytes | None, Terms]], condition: Command) -> set[str]:
         """Returns the keys that have no older value any more. The server sees to that if it refuses a condition."""
-        commands = {name: self.set_command(name, *it, tags, condition) for name, it in values.items()}
+        commands = {name: self.set_command(name, *it, condition) for name, it in values.items()}
         replies = dict(zip(commands, await self.send(list(commands.values()))))
-        if tags and (refusal := next(filter(is_unknown, replies.values()), None)):
-            raise TagsUnsupported(NO_TAGS) from refusal
         again = {name: commands[name] for name, reply in replies.items() if says(reply, *OTHER_FORMAT, "WRONGTYPE")}
         await self.delete(list(again))
         if any(map(is_unknown, replies.values())):
-            self.fall_back()
             again = {
-                name: self.write_command(name, Entry("miss", data=data), ttl, stale, ())
-                for name, (data, ttl, stale) in values.items()
+                name: self.write_command(name, Entry("miss", data=data), terms)
+                for name, (data, terms) in values.items()
             }
+            self.fall_back()
         replies |= zip(again, await self.send(list(again.values())))
         for reply in replies.values():
             if isinstance(reply, Exception):
@@ -536,14 +534,12 @@ class Store(Requests):
                 self.count("refused_stores")
         return {name for name, reply in replies.items() if not isinstance(reply, Exception)}
 
-    async def write(
-        self, entries: dict[str, Entry], times: Mapping[str, Times], tags: Sequence[str]
-    ) -> dict[str, Outcome]:
+    async def write(self, entries: dict[str, Entry], terms: Mapping[str, Terms]) -> dict[str, Outcome]:
         """Stores loaded values. An accepted token proves that the value was still valid when it was sent."""
         sent, unstored = now(), {}
-        replies = await self.write_batches(entries, times, tags) if len(entries) > 1 else {}
+        replies = await self.write_batches(entries, terms) if len(entries) > 1 else {}
         if singles := [name for name in entries if name not in replies]:
-            commands = [self.write_command(name, entries[name], *times[name], tags) for name in singles]
+            commands = [self.write_command(name, entries[name], terms[name]) for name in singles]
             replies.update(zip(singles, await self.send(commands)))
         outcomes: dict[str, Outcome] = dict.fromkeys(entries, "stored")
         for name, entry in entries.items():
@@ -560,18 +556,16 @@ class Store(Requests):
             await self.release(unstored)
         return outcomes
 
-    async def write_batches(
-        self, entries: dict[str, Entry], times: Mapping[str, Times], tags: Sequence[str]
-    ) -> dict[str, Any]:
+    async def write_batches(self, entries: dict[str, Entry], terms: Mapping[str, Terms]) -> dict[str, Any]:
         """Returns the replies for the keys that it has sent. Those of one command have the same options."""
-        groups: dict[tuple[Times, bool], list[Command]] = {}
+        groups: dict[tuple[Terms, bool], list[Command]] = {}
         for name, entry in entries.items():
             if entry.token and not self.is_large(entry.data):
-                groups.setdefault((times[name], entry.data is None), []).append((name, entry.token, entry.data or b""))
+                groups.setdefault((terms[name], entry.data is None), []).append((name, entry.token, entry.data or b""))
         replies: dict[Any, Any] = {}
-        # With a TTL for each value, one pipeline takes fewer round trips.
+        # With a TTL or a tag for each value, one pipeline takes fewer round trips.
         for (chosen, is_absent), parts in groups.items() if len(groups) <= 2 else ():
-            batch = await self.send_batch("CACHE.MSET", parts, self.store_options(*chosen, is_absent, tags))
+            batch = await self.send_batch("CACHE.MSET", parts, self.store_options(chosen, is_absent))
             replies.update(zip((it[0] for it in parts), batch or ()))
         return replies
 

@@ -93,16 +93,17 @@ def is_filled(cell: Any) -> bool:
     return True
 
 
-def fits(name: str, shape: Shape) -> bool:
-    """Whether some arguments would give a template this key."""
+def fields_in(name: str, shape: Shape) -> list[str] | None:
+    """Returns the texts of the fields with which a template would have this key, if there are any."""
     if len(shape) == 1 or not name.startswith(shape[0]):
-        return (name,) == shape
-    at = len(shape[0])
+        return [] if (name,) == shape else None
+    at, fields = len(shape[0]), []
     for text in shape[1:-1]:
         if (found := name.find(text, at)) < 0:
-            return False
+            return None
+        fields.append(name[at:found])
         at = found + len(text)
-    return name.endswith(shape[-1], at)
+    return [*fields, name[at : len(name) - len(shape[-1])]] if name.endswith(shape[-1], at) else None
 
 
 def runs_on(value: object, text: str) -> bool:
@@ -199,7 +200,7 @@ class Template:
             shapes, start = list(self.known), self.shape[0]
             related = [it for it in shapes if it != self.shape and (it[0].startswith(start) or start.startswith(it[0]))]
             self.rivals = [it for it in related if rank(it) >= rank(self.shape)], len(shapes)
-        return OVERLAPS if any(fits(self.prefix + key, it) for it in self.rivals[0]) else None
+        return OVERLAPS if any(fields_in(self.prefix + key, it) is not None for it in self.rivals[0]) else None
 
     def is_in_other_cache(self, key: str) -> bool:
         return bool(self.names.inner and self.names.other_cache(self.prefix + key))

@@ -10,7 +10,6 @@ from ._core import Key
 from ._engine import Engine
 from ._frameworks import is_in_transaction
 from ._lifetime import Lifetime, Seconds, Ttl, seconds
-from ._loading import checked_tags
 from ._options import CacheError, CacheTimeout, TagsUnsupported
 from ._runtime import Threads, finish, now
 from ._write_queue import Change, DeadLetter, WriteQueue
@@ -35,8 +34,8 @@ class Base:
         self,
         engine: Engine,
         save: Callable[[list[Change]], Any],
-        ttl: Ttl,
-        stale: Seconds = 0,
+        ttl: Ttl | None,
+        stale: Seconds | None = None,
         refused: Errors = (),
         batch_size: int = 500,
         interval: Seconds = 0.1,
@@ -48,7 +47,11 @@ class Base:
             raise ValueError("batch_size and max_pending must be at least 1, and interval above 0")
         if not all(isinstance(it, type) for it in (refused if isinstance(refused, tuple) else [refused])):
             raise TypeError("refused must be a class of exceptions, or a tuple of them")
-        self._engine, self._lifetime, self._max_pending = engine, Lifetime(ttl, stale), max_pending
+        if ttl is not None:
+            Lifetime(ttl, stale)
+        self._engine = engine
+        self._times = ttl, stale
+        self._max_pending = max_pending
         self._is_sole = not several_regions
         self._queue, self._stopped = WriteQueue(engine.store, engine.prefix), engine.runtime.event()
         engine.pending = self._queue.find
@@ -59,7 +62,11 @@ class Base:
 
     async def _write(self, key: Key, value: Any, tags: Sequence[str]) -> None:
         engine = self._engine
-        name, scoped, data = engine.name(key), engine.scoped(checked_tags(tags)), engine.store.encode(value)
+        name = engine.name(key)
+        lifetime = engine.lifetime([key], *self._times)
+        # An error in a tag must not follow a write that has been queued.
+        scoped = engine.tags_of({name: key}, tags)(name)
+        data = engine.store.encode(value)
         token = await engine.reserve(name)
         try:
             await self._queue.append(key, data, self._max_pending, self._is_sole)
@@ -69,7 +76,7 @@ class Base:
         # The write is safe, and a failed invalidation is repeated.
         with suppress(CacheError):
             try:
-                await engine.fill(name, token, value, self._lifetime, scoped)
+                await engine.fill(name, token, value, lifetime, lambda _: scoped)
             except TagsUnsupported as error:
                 engine.store.warn("A queued write was not cached", error)
 
@@ -99,7 +106,12 @@ class WriteBehind(Base):
     """A queue of writes on the server, which a worker gives to `save` in batches. From now on, the cache's loads return the pending writes."""
 
     def __init__(
-        self, cache: Cache, save: Callable[[list[Change]], object], *, ttl: Ttl, **options: Unpack[QueueOptions]
+        self,
+        cache: Cache,
+        save: Callable[[list[Change]], object],
+        *,
+        ttl: Ttl | None = None,
+        **options: Unpack[QueueOptions],
     ) -> None:
         if not isinstance(cache, Cache):
             raise TypeError("WriteBehind needs a Cache, and AsyncWriteBehind an AsyncCache")
@@ -139,7 +151,7 @@ class AsyncWriteBehind(Base):
         cache: AsyncCache,
         save: Callable[[list[Change]], Awaitable[object]],
         *,
-        ttl: Ttl,
+        ttl: Ttl | None = None,
         **options: Unpack[QueueOptions],
     ) -> None:
         if not isinstance(cache, AsyncCache):

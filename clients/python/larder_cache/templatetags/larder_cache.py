@@ -11,6 +11,7 @@ from django.templatetags.cache import do_cache
 
 from .._django_leases import Leases
 from .._django_values import FOREVER
+from .._lifetime import Lifetime
 from .._loading import Call
 from .._runtime import finish
 
@@ -40,7 +41,10 @@ class Fragment(Node):
         key = make_template_fragment_key(plain.fragment_name, [it.resolve(context) for it in plain.vary_on])
         engine = cache.renders.engine
         call = Call(
-            lambda _: self.nodelist.render(context), ttl, float(options.get("stale", 0)), tags, engine.settings.timeout
+            lambda _: self.nodelist.render(context),
+            Lifetime(ttl, float(options.get("stale", 0))),
+            tags,
+            engine.settings.timeout,
         )
         return finish(engine.get(cache.make_and_validate_key(key), call))
 
