@@ -11,7 +11,7 @@ from pathlib import Path
 from stage import HERE, ROOT, folder
 
 # The tests also need these, for which the packages declare no range.
-OTHERS = ["django-redis", "pydantic", "valkey"]
+OTHERS = ["django-redis", "pydantic", "valkey", "sqlalchemy", "asyncpg"]
 ON_IOVALKEY = ["test_shared", "test_patterns", "test_outages"]
 
 

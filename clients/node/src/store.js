@@ -1,6 +1,7 @@
 // The commands for Larder, the fallback for other servers, and the meaning of their errors.
 "use strict";
-const { isAscii } = require("node:buffer");
+// Node 18.15 has added this function.
+const { isAscii = () => false } = require("node:buffer");
 const { Backlog } = require("./backlog.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { outerLoads } = require("./loading.js");

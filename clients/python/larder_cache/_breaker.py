@@ -35,7 +35,8 @@ class Breaker:
         self.alternated_at = -math.inf
 
     def note_answer(self, shard: str, sent: float) -> None:
-        self.answered_at = sent
+        if shard == ONLY_SHARD:
+            self.answered_at = sent
         if self.streaks and (streak := self.streaks.pop(shard, None)) and streak.failures_left > 0:
             self.alternated_at = now()
 
