@@ -76,6 +76,26 @@ async function around(hook, run) {
   await running;
 }
 
+/** The second argument of a loader. An object literal with a getter would cost a third of a miss. */
+class Tools {
+  /** It is an own property, so that spreading the object keeps it. */
+  static #signal = {
+    enumerable: true,
+    /** @this {Tools} */
+    get() {
+      return this.#signalOf();
+    },
+  };
+  #signalOf;
+
+  /** @param {string[]} tags @param {() => AbortSignal} signalOf */
+  constructor(tags, signalOf) {
+    this.#signalOf = signalOf;
+    this.addTags = (/** @type {string[]} */ ...more) => void tags.push(...more);
+    Object.defineProperty(this, "signal", Tools.#signal);
+  }
+}
+
 /** One call of a loader. */
 class Load {
   isDone = false;
@@ -267,14 +287,7 @@ class Load {
     const queued = decodeQueued(store, pending);
     const isNewest = queued.size === pending?.size;
     const keys = items.filter(({ name }) => !queued.has(name)).map(({ key }) => key);
-    const signalOf = () => this.#controller.signal;
-    /** @type {import("./index.js").Load} */
-    const tools = {
-      addTags: (...more) => void tags.push(...more),
-      get signal() {
-        return signalOf();
-      },
-    };
+    const tools = /** @type {Tools & {signal: AbortSignal}} */ (new Tools(tags, () => this.#controller.signal));
     // Awaiting within the context extends it to query builders, which start their work in `then`.
     const load = async () => await call.loader(call.isBatch ? keys : keys[0], tools);
     /** @type {unknown} */

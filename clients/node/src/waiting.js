@@ -24,7 +24,8 @@ function within(work, seconds) {
     const timer = setTimeout(expire, Math.min(Math.max(millis(seconds), 1), TIMER_MAX));
     work.then(
       (value) => {
-        clearTimeout(timer);
+        // Node then keeps its list of the timers with this delay, which it would otherwise build again for each request.
+        clearTimeout(timer.unref());
         resolve(value);
       },
       (error) => {
