@@ -207,7 +207,7 @@ class Python(unittest.TestCase):
             assert 6000 < server().client.ttl(f"{name}:{key}") <= 6600
             cache.invalidate(key)
             assert cache.get_many_or_load([key], lambda _: {key: 1}, ttl=lambda _: minute) == {key: 1}
-            self.assertRaisesRegex(TypeError, "ttl must be a number of seconds or a timedelta", cache.get_or_load, 1, str, ttl=None)
+            self.assertRaisesRegex(TypeError, "ttl must be a number of seconds or a timedelta", cache.get_or_load, 1, str, ttl="60")
             self.assertRaisesRegex(TypeError, "the function 'ttl'", cache.get_or_load, 1, str, ttl=lambda _: None)
             assert not server().client.exists(f"{name}:1")
         self.assertRaisesRegex(CacheError, "closed", cache.get, key)
