@@ -35,7 +35,7 @@ from django.views.decorators.cache import cache_page as plain_cache_page
 from django_redis import get_redis_connection
 from django_redis.cache import RedisCache as DjangoRedis
 from larder_cache import AsyncCache, Cache, CacheError, WriteBehind, add_tags
-from larder_cache._django_sessions import SessionReads
+from larder_cache._django_reads import Reads
 from larder_cache.django import LarderCache, cache_page
 from larder_cache.testing import AsyncMemoryClient, MemoryClient
 from stage import (
@@ -122,6 +122,24 @@ def restore(file: str) -> None:
 
 
 class Pages(unittest.TestCase):
+    def test_browsers_must_revalidate_a_page_with_tags_unless_its_view_asks_otherwise(self) -> None:
+        def view(headers: dict[str, str] | None = None, *layers: list[str]) -> Any:
+            cached = lambda _: HttpResponse(str(len(renders.append(1) or renders)), headers=headers)
+            for tags in layers:
+                cached = cache_page(600, tags=tags, key_prefix=next(names))(cached)
+            return lambda **sent: cached(RequestFactory().get("/", headers=sent))
+
+        renders, tag = list[int](), next(names)
+        for get in [view(None, [tag]), view(None, [tag], [])]:
+            miss, hit = get(), get()
+            assert miss.content == hit.content and miss["ETag"] == hit["ETag"]
+            assert [(it["Cache-Control"], it.get("Expires")) for it in (miss, hit)] == [("no-cache", None)] * 2
+            assert get(if_none_match=hit["ETag"]).status_code == 304
+            cache.invalidate_tags(tag)
+            assert [get(if_none_match=hit["ETag"]).status_code for _ in range(2)] == [200, 200]
+        assert view({"Cache-Control": "max-age=5"}, [tag])()["Cache-Control"] == "max-age=5"
+        assert view(None, [])()["Cache-Control"] == "max-age=600"
+
     def test_the_guides_page_is_invalidated_again_at_the_commit(self) -> None:
         views = import_module("store.views")
         with connection.schema_editor() as editor:
@@ -475,8 +493,9 @@ class Sessions(unittest.TestCase):
     def test_a_session_outlasts_a_short_outage_and_a_long_one_holds_only_the_first_read(self) -> None:
         own = Server("--appendonly", "yes", "--appendfsync", "always")
         # A busy machine may take longer to start a server than a failover takes.
-        self.enterContext(mock.patch("larder_cache._django_sessions.WAIT", 600))
-        for options in [{}, {"SOCKET_TIMEOUT": 5}]:
+        self.enterContext(mock.patch("larder_cache._django_reads.WAIT", 600))
+        self.enterContext(mock.patch("larder_cache._store.log"))
+        for options in [{}, {"SOCKET_TIMEOUT": 5}, {"IGNORE_EXCEPTIONS": True}, {"IGNORE_EXCEPTIONS": True, "parser_class": "redis.connection.DefaultParser"}]:
             backend = LarderCache(url(own.port), {"OPTIONS": options})
 
             def session(key: str | None = None, backend: Any = backend) -> StoredSession:
@@ -495,7 +514,7 @@ class Sessions(unittest.TestCase):
                 assert user.result() == 7
 
             own.kill()
-            with mock.patch("larder_cache._django_sessions.WAIT", 0):
+            with mock.patch("larder_cache._django_reads.WAIT", 0):
                 assert session(first.session_key).get("user") is None
             assert session(first.session_key).get("user") is None
             own.start()
@@ -508,10 +527,8 @@ class Sessions(unittest.TestCase):
             clock.return_value += 10
             return mock.Mock(side_effect=[outcomes.pop(0)])()
 
-        with mock.patch("larder_cache._django_sessions.time") as fake:
-            clock = fake.monotonic
-            clock.return_value = 0
-            assert SessionReads((TimeoutError,)).repeat(read) == "session"
+        with mock.patch("larder_cache._django_reads.now", return_value=0) as clock:
+            assert Reads(mock.Mock(errors=(TimeoutError,)), "").of_session(read) == "session"
 
 
 def backends() -> list[tuple[Any, User]]:
@@ -595,7 +612,7 @@ class Deletions(unittest.TestCase):
         for one, user, delete in cases:
             user.allow()
             one.set_many({"k": "old", "k-written": "old"})
-            one.add("k-lock", "mine")
+            one.add("k-lock", "mine", None)
             user.forbid()
             for key in ["k", "k-written", "k-lock"]:
                 with suppress(redis.ResponseError):
@@ -607,6 +624,23 @@ class Deletions(unittest.TestCase):
         for one, _, _ in cases:
             until(lambda one=one: not one.renders.store.backlog.groups)
             assert one.get_many(["k", "k-written", "k-lock"]) == {"k-written": "new", "k-lock": "mine"}
+
+    def test_the_failed_deletion_of_an_added_key_is_repeated_unless_another_process_has_taken_it(self) -> None:
+        cases = [(*backend, delete) for delete in DELETIONS for backend in backends()]
+        for one, user, delete in cases:
+            user.allow()
+            assert one.add("k-switch", "on", 600) and one.add("k-lock", 1, 600)
+            user.forbid()
+            for key in ["k-switch", "k-lock"]:
+                with suppress(redis.ResponseError):
+                    delete(one, key)
+            assert one.get("k-switch") is None
+            server().client.set(one.make_key("k-lock"), 1, ex=601)
+        for _, user, _ in cases:
+            user.allow()
+        for one, _, _ in cases:
+            until(lambda one=one: not one.renders.store.backlog.groups)
+            assert one.get_many(["k-switch", "k-lock"]) == {"k-lock": 1}
 
     def test_a_session_and_an_overwritten_key_are_no_locks_although_add_has_created_them(self) -> None:
         cases = [(*backend, delete) for delete in DELETIONS for backend in backends()]
@@ -631,7 +665,7 @@ class Deletions(unittest.TestCase):
     def test_a_repeated_pattern_spares_a_key_that_is_written_during_its_pass(self) -> None:
         one, user = backends()[0]
         one.set_many({"k": "old", "k-written": "old"})
-        one.add("k-lock", "mine")
+        one.add("k-lock", "mine", None)
         store = one._engines.values.store
         delete_found = store.delete_found
 

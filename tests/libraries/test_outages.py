@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import multiprocessing
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -11,6 +12,7 @@ import threading
 import time
 import unittest
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 from unittest import mock
 
@@ -33,9 +35,9 @@ from test_patterns import keep
 
 # It ends right after a failed invalidation. With time for a last try, it first gives its user the rights back.
 ENDING = """
-import asyncio, contextlib, sys, redis.asyncio
+import asyncio, contextlib, os, signal, sys, redis.asyncio
 from larder_cache import AsyncCache, Cache, CacheError, _backlog
-kind, port, user, name, seconds = sys.argv[1:]
+kind, port, user, name, seconds, *is_terminated = sys.argv[1:]
 _backlog.LAST_TRY, options = int(seconds), {"port": int(port), "username": user, "password": user}
 
 async def main():
@@ -46,6 +48,9 @@ async def main():
             await AsyncCache(redis.asyncio.Redis(**options), name).invalidate("k")
     if int(seconds):
         redis.Redis(port=int(port)).execute_command("ACL", "SETUSER", user, "+@all")
+    if is_terminated:
+        os.kill(os.getpid(), signal.SIGTERM)
+        await asyncio.sleep(600)
 
 asyncio.run(main())
 """
@@ -262,11 +267,21 @@ class Python(unittest.TestCase):
             errors = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE, check=True).stderr
             assert server().client.exists(f"{self.name}:k") == (f"keys of the cache '{self.name}' (1)" in errors) != is_back, errors
 
+    def test_sigterm_ends_a_process_after_its_queue_is_sent(self) -> None:
+        for kind in ["threads", "asyncio"]:
+            server().ask("SET", f"{self.name}:k", 1)
+            self.user.forbid()
+            command = [sys.executable, "-c", ENDING, kind, str(server().port), self.user.name, self.name, str(PATIENCE), "terminated"]
+            status = subprocess.run(command, capture_output=True, timeout=2 * PATIENCE, check=False).returncode
+            assert status == -signal.SIGTERM and not server().client.exists(f"{self.name}:k")
+
     def test_warming_does_not_wait_for_the_pause_after_an_outage(self) -> None:
         cache = Cache(self.client, self.name)
-        with mock.patch("larder_cache._store.PAUSE", 600), mock.patch.object(cache._engine.runtime, "send", side_effect=redis.ConnectionError):
+        cache._engine.store.settings = replace(cache._engine.settings, timeout=0.01)
+        with mock.patch("larder_cache._breaker.PAUSE", 600), mock.patch.object(cache._engine.runtime, "send", side_effect=redis.ConnectionError):
             for _ in range(3):
                 cache.get("k")
             self.assertRaises(CacheError, cache.invalidate, "k")
+        cache._engine.store.settings = cache._engine.settings
         assert cache.warm(["k"], lambda _: {"k": 1}, ttl=600) == cache.get("k") == 1
         self.assertRaisesRegex(TypeError, "must return a dict", cache.warm, ["other"], list, ttl=600)

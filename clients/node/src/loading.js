@@ -10,6 +10,8 @@ const { TIMER_MAX, millis, now, unlessAborted, within } = require("./waiting.js"
  * @import { Crowd } from "./crowd.js"
  */
 
+const ARRIVAL_POLL = 0.1;
+
 /** @type {AsyncLocalStorage<Load[]>} */
 const context = new AsyncLocalStorage();
 let runningLoads = 0;
@@ -51,6 +53,20 @@ function pairsOf(result) {
   throw new TypeError("a loader of several keys must return a Map from keys to values: convert an object with new Map(Object.entries(object))");
 }
 
+/** Leaves out the writes that the codec cannot read. @param {Parts["store"]} store @param {Map<string, Buffer | null> | undefined} pending */
+function decodeQueued(store, pending) {
+  const values = new Map();
+  for (const [name, data] of pending ?? []) {
+    try {
+      values.set(name, store.decode(data));
+    } catch (error) {
+      // The message may quote the value.
+      store.warn("A queued write cannot be decoded, so its key is loaded without it", error instanceof Error ? error.name : "Error");
+    }
+  }
+  return values;
+}
+
 /** A hook that has not awaited the loader, or has swallowed its error, must not leave an empty value behind. @param {Parts["settings"]["aroundRefresh"]} hook @param {() => Promise<void>} run */
 async function around(hook, run) {
   /** @type {Promise<void> | undefined} */
@@ -60,11 +76,33 @@ async function around(hook, run) {
   await running;
 }
 
+/** The second argument of a loader. An object literal with a getter would cost a third of a miss. */
+class Tools {
+  /** It is an own property, so that spreading the object keeps it. */
+  static #signal = {
+    enumerable: true,
+    /** @this {Tools} */
+    get() {
+      return this.#signalOf();
+    },
+  };
+  #signalOf;
+
+  /** @param {string[]} tags @param {() => AbortSignal} signalOf */
+  constructor(tags, signalOf) {
+    this.#signalOf = signalOf;
+    this.addTags = (/** @type {string[]} */ ...more) => void tags.push(...more);
+    Object.defineProperty(this, "signal", Tools.#signal);
+  }
+}
+
 /** One call of a loader. */
 class Load {
   isDone = false;
   /** It counts for `maxLoads`. */
   hasSlot = false;
+  /** It counts for `maxFallbackLoads`. */
+  hasPermit = false;
   /** The tags of the cached values that the loader has read, with their scopes. @type {Set<string>} */
   inherited = new Set();
   /** The call's tags, and those that the loader has added. @type {string[]} */
@@ -73,30 +111,38 @@ class Load {
   /** @type {Load[]} */
   #outer = outerLoads();
   #sharesError;
-  #controller = new AbortController();
+  /** It is costly, and most loaders never ask for their signal. @type {AbortController | undefined} */
+  #madeController;
   /** @type {NodeJS.Timeout | undefined} */
   #abortion;
   #hasLoaded = false;
   /** @type {NodeJS.Timeout | undefined} */
   #renewal;
 
-  /** @param {Parts} parts @param {Call} call @param {(Item & {crowd: Crowd})[]} items @param {boolean} hasPermit */
-  constructor(parts, call, items, hasPermit) {
+  /** @param {Parts} parts @param {Call} call @param {(Item & {crowd: Crowd})[]} items */
+  constructor(parts, call, items) {
     this.parts = parts;
     this.call = call;
     this.#tags = [...call.tags];
-    this.items = items.map((item) => ({ ...item, began: Infinity, abortUnlessWanted: () => this.#abortUnlessWanted() }));
+    const created = now();
+    const abortUnlessWanted = () => this.#abortUnlessWanted();
+    this.items = items.map(({ key, name, entry, crowd }) => ({ key, name, entry, crowd, created, began: Infinity, abortUnlessWanted }));
     this.names = new Set(items.map(({ name }) => name));
-    this.hasPermit = hasPermit;
     this.waited = now() - call.began;
-    this.#sharesError = !call.isBatch && !hasPermit;
+    this.#sharesError = !call.isBatch;
     for (const item of this.items) item.crowd.loads.push(item);
+  }
+
+  get #controller() {
+    return (this.#madeController ??= new AbortController());
   }
 
   /** Returns the loaded entries, or the cached ones if a refresh fails. @returns {Promise<Item[]>} */
   async values() {
     try {
-      return await within(unlessAborted(this.#run(), this.call.signal), this.call.deadline - now());
+      const isFurther = !this.call.isWarming && this.items.every(({ entry }) => entry.state === "busy");
+      const loaded = isFurther ? this.#firstValues(this.#run()) : this.#run();
+      return await within(unlessAborted(loaded, this.call.signal), this.call.deadline - now());
     } catch (error) {
       // A load that outlives its caller may fail only because that caller's connections are closed.
       this.#sharesError = false;
@@ -105,6 +151,28 @@ class Load {
       for (const { entry } of this.items) if (entry.isStale) this.parts.store.count("staleHits");
       return this.items;
     }
+  }
+
+  /** A waiter that has started a load still takes the first value that arrives. @param {Promise<Item[]>} own */
+  async #firstValues(own) {
+    const ended = own.then(() => true, () => true);
+    while (now() < this.call.deadline && !(await within(ended, ARRIVAL_POLL).catch(() => false))) {
+      const stored = await this.#storedByOthers();
+      if (!stored || this.#hasLoaded) continue;
+      this.#sharesError = false;
+      return stored;
+    }
+    return own;
+  }
+
+  async #storedByOthers() {
+    const found = [];
+    for (const { key, name } of this.items) {
+      const entry = await this.parts.store.peek(name, false);
+      if (entry.state !== "hit" || !accepts(this.call, entry)) return undefined;
+      found.push({ key, name, entry });
+    }
+    return found;
   }
 
   async #hasCachedValues() {
@@ -213,12 +281,15 @@ class Load {
     const validAt = now();
     for (const item of items) item.began = validAt;
     const tags = this.#tags;
-    const isCutOff = this.#isDown() && (store.isOut || store.backlog.isCutOff || store.isKnownDown());
+    const isCutOff = this.#isDown() && (store.backlog.isCutOff || items.some(({ name }) => store.isFailing(name)));
     // The writes that wait in a write-behind queue are newer than the source. They are unknown if that cannot be read.
     const pending = !parts.pending ? new Map() : isCutOff ? undefined : await parts.pending(items.map(({ name }) => name));
-    const keys = items.filter(({ name }) => !pending?.has(name)).map(({ key }) => key);
+    const queued = decodeQueued(store, pending);
+    const isNewest = queued.size === pending?.size;
+    const keys = items.filter(({ name }) => !queued.has(name)).map(({ key }) => key);
+    const tools = /** @type {Tools & {signal: AbortSignal}} */ (new Tools(tags, () => this.#controller.signal));
     // Awaiting within the context extends it to query builders, which start their work in `then`.
-    const load = async () => await call.loader(call.isBatch ? keys : keys[0], { addTags: (...more) => void tags.push(...more), signal: this.#controller.signal });
+    const load = async () => await call.loader(call.isBatch ? keys : keys[0], tools);
     /** @type {unknown} */
     let result = [];
     const run = async () => void (result = await context.run([this, ...this.#outer], load));
@@ -234,30 +305,39 @@ class Load {
     const own = parts.scoped(tags);
     const scoped = store.tagsToStore(own, this.inherited, items.map(({ entry }) => entry));
     const allTags = [...own, ...this.inherited];
-    const isCacheable = store.acceptsTags(scoped);
-    const stores = items.map(async ({ key, name, crowd, entry: old }) => {
-      const { state, token, lease } = old;
-      const value = pending?.has(name) ? store.decode(pending.get(name)) : byName ? byName.get(name) : result;
-      const [data, times] = [store.encode(value), timesOf(call, value)];
+    const loadedAt = now();
+    /** @type {import("./store.js").Loaded[]} */
+    const storable = [];
+    /** @type {(() => Promise<void>)[]} */
+    const unstored = [];
+    const loaded = items.map((item) => {
+      const { key, name, entry: { state, token, lease } } = item;
+      const value = queued.has(name) ? queued.get(name) : byName ? byName.get(name) : result;
+      const data = store.encode(value);
+      const times = timesOf(call, value);
+      const stored = parts.withDeclared(key, scoped);
+      const known = stored === scoped ? allTags : [...stored, ...this.inherited];
+      const isCacheable = store.acceptsTags(stored);
+      // A load from before a failed invalidation still has its lease.
+      const isCurrent = isNewest && !store.backlog.hasAnyTag(known);
       /** @type {Item["entry"]} */
-      const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data), tags: allTags, freshUntil: times ? now() + times.ttl : -Infinity };
-      if (!pending) {
-        call.outcomes?.set(name, "failed");
-        await store.release(name, old);
-      } else if (isCacheable && times) {
-        // A miss has no token only on a server without leases.
-        const written = (token || state === "miss") && (await store.write(name, entry, times, scoped));
-        call.outcomes?.set(name, written || (state === "down" ? "failed" : "refused"));
-      } else {
-        await store.decline(name, old);
-      }
+      const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data), tags: known, freshUntil: times ? loadedAt + times.ttl : -Infinity };
+      if (!isCurrent || !isCacheable || !times) unstored.push(() => (isCurrent ? store.decline(name, item.entry) : store.release(name, item.entry)));
+      // A miss has no token only on a server without leases.
+      else if (token || state === "miss") storable.push({ name, entry, times, tags: stored });
+      if (!isCurrent || (isCacheable && times)) call.outcomes?.set(name, !isCurrent || state === "down" ? "failed" : "refused");
+      return { key, name, entry };
+    });
+    if (unstored.length) await Promise.all(unstored.map((end) => end()));
+    const outcomes = await store.write(storable);
+    outcomes.forEach((outcome, at) => call.outcomes?.set(storable[at].name, outcome));
+    loaded.forEach(({ name, entry }, at) => {
       // The notice of this store may arrive after the caller's next read.
       parts.local?.forget([name]);
       parts.outage?.keep(name, entry);
-      crowd.observe(entry);
-      return { key, name, entry };
+      items[at].crowd.observe(entry);
     });
-    return Promise.all(stores);
+    return loaded;
   }
 }
 

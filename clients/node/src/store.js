@@ -1,16 +1,21 @@
 // The commands for Larder, the fallback for other servers, and the meaning of their errors.
 "use strict";
+// Node 18.15 has added this function.
+const { isAscii = () => false } = require("node:buffer");
 const { Backlog } = require("./backlog.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { outerLoads } = require("./loading.js");
 const { compress, decompress } = require("./lz4.js");
 const { Orphans, isRefusal } = require("./orphans.js");
+const { Requests, isAnswer } = require("./requests.js");
 const { millis, now, within } = require("./waiting.js");
 
 /**
  * @typedef {import("./driver.js").Word} Word
  * @typedef {{tags: readonly string[], stale?: number}} Reader
  * @typedef {"stored" | "refused" | "failed"} Outcome What has become of a loaded value. The server refuses it if its lease has ended.
+ * @typedef {{ttl: number, stale: number}} Times
+ * @typedef {{name: string, entry: Entry, times: Times, tags: string[]}} Loaded
  * @typedef {object} Entry What is known of a key.
  * @property {"hit" | "miss" | "busy" | "down" | "nested"} state
  * @property {number} validAt It reflects every invalidation that was acknowledged before this time.
@@ -27,14 +32,15 @@ const { millis, now, within } = require("./waiting.js");
 const TAGS_MAX = 1024;
 const ENTRY_MAGIC = "L\x01";
 const PLAIN_ABSENT = Buffer.from("\0absent");
-const FAILURES_BEFORE_PAUSE = 3;
-const PAUSE = 1;
 const PROBE_INTERVAL = 5;
 const WARNING_INTERVAL = 10;
 const SERVER_LEASE = 10;
 const RESTS_MAX = 10_000;
-/** A token of this length has no position in the server's log of tags, so it cannot store any. */
-const UNTAGGED_TOKEN = 16;
+/** One command with more keys would hold the server up for other clients. */
+const BATCH_MAX = 250;
+/** After a refused batch, each key gets a command of its own for this long. */
+const UNBATCHED = 60;
+const HIT = Buffer.from("hit");
 /** After a value of this size, a cache asks for compressed values, which another process may have stored. */
 const LARGE = 16 << 10;
 /** The keys of a write-behind queue contain this, and no pattern deletes them. */
@@ -45,12 +51,15 @@ const SET_COMPRESSED = `
 local stored = redis.call('CACHE.SET', KEYS[1], unpack(ARGV))
 if stored == 1 then redis.call('SETRANGE', KEYS[1], 3, string.char(0x32)) end
 return stored`;
-const OTHER_FORMAT = /not a cache entry|larder-client|entry is damaged|tags are off/;
+const OTHER_FORMAT = /not a cache entry|larder-client|entry is damaged/;
 
 /** @param {Entry["state"]} state @param {number} validAt @param {Buffer | null} token @returns {Entry} */
 const empty = (state, validAt = -Infinity, token = null) => ({ state, validAt, data: null, token, value: null });
 /** @param {Entry} entry */
 const ownsLease = (entry) => Boolean(entry.token && !entry.lease);
+
+/** The clients write a command of strings much faster than one with a Buffer. @param {Buffer | null} data @returns {Word} */
+const wordOf = (data) => (!data ? "" : data.length < LARGE && isAscii(data) ? data.toString("latin1") : data);
 
 /** @param {unknown} error */
 const isUnknown = (error) => UNKNOWN.test(`${error}`);
@@ -82,29 +91,27 @@ function scopedTags(scope, tags) {
 /** A mistake in the configuration, which repeating cannot fix. */
 class SharedKey extends CacheError {}
 
-class Store {
+class Store extends Requests {
   #driver;
   #settings;
   #lease;
-  #failures = 0;
-  #pausedUntil = 0;
   #plainUntil = 0;
   #quietUntil = 0;
-  #untaggedUntil = 0;
+  #unbatchedUntil;
   /** The details cost a hit a tenth more, so a cache asks for them only once it has a use for them. */
   #wantsDetails;
   /** Until these times, a key whose refresh has failed is not refreshed again. The earliest comes first. @type {Map<string, number>} */
   #rests = new Map();
   #warned = new Set();
   #orphans;
-  /** The cache rides out an outage, and no read asks the server. */
-  isOut = false;
   counts = { hits: 0, staleHits: 0, outageHits: 0, misses: 0, loads: 0, loadErrors: 0, loadSeconds: 0, waits: 0, fallbacks: 0, refusedStores: 0, failedInvalidations: 0 };
 
   /** @param {import("./driver.js").Driver} driver @param {import("./settings.js").Settings} settings */
   constructor(driver, settings, backlog = new Backlog()) {
-    this.backlog = backlog;
+    super(driver, settings, backlog);
     this.#wantsDetails = settings.compressAbove < Infinity || settings.localTtl > 0 || settings.outageTtl > 0;
+    // A cluster's node takes only the keys of one slot in a command.
+    this.#unbatchedUntil = driver.isCluster || driver.isInMemory ? Infinity : 0;
     this.#driver = driver;
     this.#settings = settings;
     this.#orphans = new Orphans((...words) => this.#send(...words), settings.lease);
@@ -112,55 +119,13 @@ class Store {
   }
 
   /** @param {Word[]} words A command whose first argument is its key. */
-  async #send(...words) {
+  #send(...words) {
     return this.request(words, words[1]);
-  }
-
-  /** @param {Word[]} words @param {Word} key */
-  async request(words, key) {
-    return this.#noted(within(this.#driver.send(words, key), this.#settings.requestTimeout));
-  }
-
-  /** Like `request`, but it outlasts a failover. @param {Word[]} words @param {Word} key */
-  async requestPatiently(words, key) {
-    return this.#soon(this.#driver.send(words, key));
-  }
-
-  /** Records whether the server has answered. @param {Promise<any>} request */
-  async #noted(request) {
-    try {
-      const reply = await request;
-      this.backlog.isCutOff = false;
-      return reply;
-    } catch (error) {
-      this.backlog.isCutOff = !isRefusal(error);
-      throw error;
-    }
-  }
-
-  /** Whether a request would only wait for its timeout. A repetition or a probe will find out when that changes. */
-  isKnownDown() {
-    if (this.isOut || (this.backlog.isCutOff && !this.backlog.isEmpty)) return true;
-    return this.#failures >= FAILURES_BEFORE_PAUSE && (now() < this.#pausedUntil || this.#driver.isReconnecting());
   }
 
   /** Whether the server has only GET and SET. */
   isPlain() {
     return now() < this.#plainUntil;
-  }
-
-  /** Whether the server's replies lack the tags of their entries. */
-  lacksTags() {
-    return now() < this.#untaggedUntil;
-  }
-
-  /** After several timeouts in a row, only one read per pause tries the server. */
-  #isPaused() {
-    if (this.isOut) return true;
-    if (this.#failures < FAILURES_BEFORE_PAUSE) return false;
-    if (now() < this.#pausedUntil || this.#driver.isReconnecting()) return true;
-    this.#pausedUntil = now() + PAUSE;
-    return false;
   }
 
   isReconnecting() {
@@ -186,7 +151,7 @@ class Store {
 
   /** Lets the next read ask the server, and refresh these keys, whatever has failed before. @param {string[]} names */
   endPauses(names) {
-    this.#failures = 0;
+    this.backlog.breaker.streaks.clear();
     for (const name of names) this.#rests.delete(name);
   }
 
@@ -207,32 +172,28 @@ class Store {
 
   /** Whether the entry may be one whose invalidation has failed. @param {string} name */
   bypasses(name) {
-    if (this.backlog.isEmpty || !this.backlog.covers(name, this.#driver.prefix + this.#settings.tagScope)) return false;
+    return !this.backlog.isEmpty && this.backlog.covers(name) && this.#warnOfBypass();
+  }
+
+  #warnOfBypass() {
     this.warn("Reads go to the loader", "an invalidation has failed, and is being repeated");
     return true;
   }
 
-  /**
-   * Sends CACHE.GET. The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process.
-   * @param {string} name @param {string[]} options
-   */
+  /** The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process. @param {boolean} shares */
+  #replyOptions(shares) {
+    const wantsTags = shares || outerLoads().length > 0 || this.#settings.localTtl || this.#settings.outageTtl || !this.backlog.isEmpty;
+    return wantsTags ? ["DETAILS", "LZ4", "WITHTAGS"] : this.#wantsDetails ? ["DETAILS", "LZ4"] : [];
+  }
+
+  /** @param {string} name @param {string[]} options */
   #askEntry(name, options, shares = false) {
-    const isNested = outerLoads().length > 0;
-    const wantsTags = (shares || isNested || this.#settings.localTtl || this.#settings.outageTtl || !this.backlog.isEmpty) && now() >= this.#untaggedUntil;
-    const words = ["CACHE.GET", name, ...options];
-    if (wantsTags || this.#wantsDetails) words.push("DETAILS", "LZ4");
-    if (!wantsTags) return this.#driver.send(words, name);
-    return this.#driver.send([...words, "WITHTAGS"], name).catch((error) => {
-      if (!/syntax error/.test(`${error}`)) throw error;
-      this.#untaggedUntil = now() + PROBE_INTERVAL;
-      if (isNested) this.warnOnce("inheritance", "The server is older than 0.8, so an outer value inherits only the tags that its parts' calls name.");
-      return this.#driver.send(words, name);
-    });
+    return this.sendRead(["CACHE.GET", name, ...options, ...this.#replyOptions(shares)], name);
   }
 
   /** Only the details tell whether the record of an absent value is stale. With a token, it counts as stale. @param {any[]} reply */
   #lacksDetails([state, data, token]) {
-    if (data || token || `${state}` !== "absent") return false;
+    if (data || token || state.length !== "absent".length) return false;
     return (this.#wantsDetails = true);
   }
 
@@ -276,7 +237,7 @@ class Store {
    * @param {string[]} own @param {Set<string>} inherited @param {Entry[]} entries
    */
   tagsToStore(own, inherited, entries) {
-    return entries.some(({ token }) => token && token.length > UNTAGGED_TOKEN) ? [...new Set([...own, ...inherited])] : own;
+    return entries.some(({ token }) => token) ? [...new Set([...own, ...inherited])] : own;
   }
 
   /** @param {string[]} tags */
@@ -294,12 +255,11 @@ class Store {
 
   /**
    * With `shares`, the entry also describes another caller's lease.
-   * @param {string} name @param {Reader} reader @returns {Promise<Entry>}
+   * @param {string} name @param {Reader} reader @param {number} sent The start of the first request for it. @returns {Promise<Entry>}
    */
-  async read(name, reader, shares = false) {
+  async read(name, reader, shares = false, sent = now()) {
     const hasTags = reader.tags.length > 0;
-    const sent = now();
-    if (this.bypasses(name) || this.#isPaused()) return empty("down");
+    if (this.bypasses(name) || this.isPaused(name)) return empty("down");
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
     let request;
     try {
@@ -307,40 +267,54 @@ class Store {
       const options = !shares && this.isResting(name) ? ["LEASE", "0"] : [...this.#lease];
       if (shares) options.push("SHARE", "0");
       request = this.#askEntry(name, options, shares);
-      const reply = await within(request, this.#settings.requestTimeout);
-      if (this.#lacksDetails(reply)) return this.read(name, reader, shares);
-      const [state, data, token, ageMs, id] = reply;
-      this.#failures = 0;
-      this.backlog.isCutOff = false;
-      const entry = !data && `${state}` !== "absent" ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token, state);
-      if (!entry) return this.#discard(name);
-      if (id) entry.lease = { id: `${id}`, began: now() - ageMs / 1000 };
-      if (this.#isOutdated(entry)) return this.release(name, entry).then(() => empty("down"));
-      return entry.isStale && !reader.stale ? withoutValue(entry, shares) : entry;
+      const reply = await this.noted(request, name, this.#settings.requestTimeout);
+      return this.#entryOf(name, reply, reader, shares, sent);
     } catch (error) {
       // A late or lost reply may have a lease that nobody will use.
-      request?.then(
-        ([, , token, , id]) => token && !id && this.#orphans.add(name, token),
-        (cause) => isRefusal(cause) || this.#orphans.add(name, null, sent),
-      ).catch(() => {});
-      if (!UNKNOWN.test(`${error}`)) return OTHER_FORMAT.test(`${error}`) ? this.#discard(name) : this.#failed(error);
+      request?.then((reply) => this.#abandon(name, reply), (cause) => isRefusal(cause) || this.#orphans.add(name, null, sent)).catch(() => {});
+      if (!UNKNOWN.test(`${error}`)) return this.#recover(name, error);
     }
     this.#fallBack(hasTags);
     return this.#readPlain(name);
   }
 
+  /**
+   * Takes a reply of CACHE.GET.
+   * @param {string} name @param {any[]} reply @param {Reader} reader @param {boolean} shares @param {number} sent @returns {Entry | Promise<Entry>}
+   */
+  #entryOf(name, reply, reader, shares, sent) {
+    if (this.#lacksDetails(reply)) return this.read(name, reader, shares);
+    const [state, data, token, ageMs, id] = reply;
+    const entry = !data && state.length !== "absent".length ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token, state);
+    if (!entry) return this.#discard(name);
+    if (id) entry.lease = { id: `${id}`, began: now() - ageMs / 1000 };
+    if (entry.state === "busy" && this.repeatedAt > sent) this.#orphans.add(name, null, sent);
+    if (this.#isOutdated(entry)) return this.release(name, entry).then(() => ({ ...empty("down"), tags: entry.tags }));
+    return entry.isStale && !reader.stale ? withoutValue(entry, shares) : entry;
+  }
+
+  /** @param {string} name @param {unknown} error */
+  async #recover(name, error) {
+    return OTHER_FORMAT.test(`${error}`) ? this.#discard(name) : this.#failed(error);
+  }
+
+  /** Has the lease of a reply released. @param {string} name @param {unknown} reply */
+  #abandon(name, reply) {
+    const [, , token, , id] = Array.isArray(reply) ? reply : [];
+    if (token && !id) this.#orphans.add(name, token);
+  }
+
   /** Reads without taking a lease. @param {string} name @param {boolean} hasTags @returns {Promise<Entry>} */
   async peek(name, hasTags) {
     const sent = now();
-    if (this.bypasses(name) || this.#isPaused()) return empty("down");
+    if (this.bypasses(name) || this.isPaused(name)) return empty("down");
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
     try {
-      const reply = await within(this.#askEntry(name, ["LEASE", "0"]), this.#settings.requestTimeout);
+      const reply = await this.noted(this.#askEntry(name, ["LEASE", "0"]), name, this.#settings.requestTimeout);
       if (this.#lacksDetails(reply)) return this.peek(name, hasTags);
       const [state, data] = reply;
-      this.#failures = 0;
       const entry = `${state}` === "miss" ? undefined : this.#hit(sent, data, null, state);
-      return entry && this.#isOutdated(entry) ? empty("down") : (entry ?? empty("miss", sent));
+      return entry && this.#isOutdated(entry) ? { ...empty("down"), tags: entry.tags } : (entry ?? empty("miss", sent));
     } catch (error) {
       if (!UNKNOWN.test(`${error}`)) return OTHER_FORMAT.test(`${error}`) ? empty("miss", sent) : this.#failed(error);
     }
@@ -350,7 +324,7 @@ class Store {
 
   /** Whether the invalidation of one of its tags has failed. @param {Entry} entry */
   #isOutdated({ tags }) {
-    return tags && !this.backlog.isEmpty && this.backlog.hasAnyTag(tags);
+    return tags && this.backlog.hasAnyTag(tags) && this.#warnOfBypass();
   }
 
   /** @param {boolean} hasTags */
@@ -361,12 +335,61 @@ class Store {
     this.#plainUntil = now() + PROBE_INTERVAL;
   }
 
-  /** If one read is refused, the leases of the others are released. @param {string[]} names @param {Reader} reader */
-  readAll(names, reader, shares = false) {
-    const reads = names.map((name) => this.read(name, reader, shares));
+  /** If one read is refused, the leases of the others are released. @param {string[]} names @param {Reader} reader @returns {Promise<Entry[]>} */
+  async readAll(names, reader, shares = false) {
+    const isTroubled = this.isOut || this.isPlain() || !this.backlog.isEmpty || this.backlog.breaker.streaks.size || names.some((name) => this.isResting(name));
+    const batch = !isTroubled && this.#isBatch(names) && (await this.#readBatch(names, reader, shares));
+    const reads = batch || names.map((name) => this.read(name, reader, shares));
+    if (!reads.some((it) => it instanceof Promise)) return /** @type {Entry[]} */ (reads);
     return Promise.all(reads).catch(async (error) => {
       await Promise.allSettled(reads.map(async (read, at) => this.release(names[at], await read)));
       throw error;
+    });
+  }
+
+  /** @param {unknown[]} keys */
+  #isBatch(keys) {
+    return keys.length > 1 && now() >= this.#unbatchedUntil;
+  }
+
+  /**
+   * Sends CACHE.MGET or CACHE.MSET, and returns a reply for each key, or undefined if each needs a command of its own.
+   * @param {string} command @param {Word[]} words @param {number} width The number of words for each key. @param {Word[]} options
+   * @returns {Promise<any[] | undefined>}
+   */
+  async #sendBatch(command, words, width, options) {
+    const pages = [];
+    for (let at = 0; at < words.length; at += BATCH_MAX * width) {
+      const page = words.slice(at, at + BATCH_MAX * width);
+      const request = [command, `${page.length / width}`].concat(/** @type {string[]} */ (page), /** @type {string[]} */ (options));
+      pages.push(command === "CACHE.MGET" ? this.sendRead(request, `${words[0]}`) : this.#driver.send(request));
+    }
+    try {
+      const replies = await this.noted(Promise.all(pages), words[0], this.#settings.requestTimeout);
+      return replies.length > 1 ? replies.flat() : replies[0];
+    } catch (error) {
+      if (!isAnswer(error)) throw error;
+      // The server or the user may lack the command. Or one shard has failed it, while the others have taken their leases.
+      this.#unbatchedUntil = now() + UNBATCHED;
+      if (!isForbidden(error)) this.repeatedAt = now();
+      return undefined;
+    }
+  }
+
+  /** @param {string[]} names @param {Reader} reader @param {boolean} shares @returns {Promise<(Entry | Promise<Entry>)[]>} */
+  async #readBatch(names, reader, shares) {
+    const sent = now();
+    let replies;
+    try {
+      replies = await this.#sendBatch("CACHE.MGET", names, 1, [...this.#lease, ...(shares ? ["SHARE", "0"] : []), ...this.#replyOptions(shares)]);
+    } catch (error) {
+      for (const name of names) this.#orphans.add(name, null, sent);
+      return names.map(() => this.#failed(error));
+    }
+    if (!replies) return names.map((name) => this.read(name, reader, shares, sent));
+    return replies.map((reply, at) => {
+      if (Array.isArray(reply)) return this.#entryOf(names[at], reply, reader, shares, sent);
+      return Buffer.isBuffer(reply) ? (this.#hit(sent, reply, null, HIT) ?? this.#discard(names[at])) : this.#recover(names[at], reply);
     });
   }
 
@@ -374,8 +397,7 @@ class Store {
   async #readPlain(name) {
     const sent = now();
     try {
-      const data = await this.#send("GET", name);
-      this.#failures = 0;
+      const data = await this.noted(this.sendRead(["GET", name], name), name, this.#settings.requestTimeout);
       return this.#plainEntry(sent, data);
     } catch (error) {
       return this.#failed(error);
@@ -397,7 +419,7 @@ class Store {
   }
 
   /**
-   * Takes the lease even of a fresh entry. Returns undefined if the server cannot do that, or the entry is unreadable.
+   * Takes the lease even of a fresh entry. Returns undefined if the entry is unreadable.
    * @param {string} name @param {boolean} hasTags @returns {Promise<Entry | undefined>}
    */
   async force(name, hasTags) {
@@ -408,7 +430,7 @@ class Store {
       if (!data) return empty(token ? "miss" : "busy", sent, token);
       return token ? this.#hit(sent, data, token, state) : empty("down");
     } catch (error) {
-      if (/syntax error/.test(`${error}`) || OTHER_FORMAT.test(`${error}`)) return undefined;
+      if (OTHER_FORMAT.test(`${error}`)) return undefined;
       if (!isUnknown(error)) return this.#failed(error);
     }
     this.#fallBack(hasTags);
@@ -419,7 +441,7 @@ class Store {
   async reserve(name) {
     return this.#send("CACHE.RESERVE", name, `${millis(this.#settings.lease)}`).catch((error) => {
       refuseShared(error);
-      if (isUnknown(error)) this.warnOnce("reserve", "The server lacks CACHE.RESERVE, which needs Larder 0.8. A write-through only invalidates its key.");
+      if (isUnknown(error)) this.warnOnce("reserve", "The server lacks CACHE.RESERVE. A write-through only invalidates its key.");
     });
   }
 
@@ -429,7 +451,7 @@ class Store {
    */
   #hit(validAt, reply, token, state) {
     try {
-      const unreported = !state || validAt < this.#untaggedUntil ? [] : undefined;
+      const unreported = state ? undefined : [];
       if (!Array.isArray(reply)) {
         if (reply && reply.length > LARGE) this.#wantsDetails = true;
         return { state: "hit", validAt, data: reply, token, value: this.decode(reply), isStale: state && state.length !== "hit".length, tags: unreported };
@@ -459,8 +481,6 @@ class Store {
       return { ...empty("down"), isFull: true };
     }
     if (cause instanceof CacheTimeout) {
-      this.#failures++;
-      this.#pausedUntil = now() + PAUSE;
       if (!this.isOffline() && this.#driver.needsAdvice()) this.#settings.onWarning("The client has no 'socketTimeout', so it stays with a frozen primary after a failover. Set that option.");
     }
     this.warn("The cache is unavailable, so reads go to the loader", cause);
@@ -468,28 +488,69 @@ class Store {
   }
 
   /**
-   * Stores a loaded value. An accepted token proves that the value was still valid when it was sent.
-   * @param {string} name @param {Entry} entry @param {{ttl: number, stale: number}} times @param {string[]} tags
-   * @returns {Promise<Outcome>}
+   * Stores loaded values. An accepted token proves that a value was still valid when it was sent.
+   * @param {Loaded[]} values @returns {Promise<Outcome[]>}
    */
-  async write(name, entry, { ttl, stale }, tags) {
-    const { data, token } = entry;
-    if (!token && tags.length) throw new TagsUnsupported();
+  async write(values) {
+    if (values.some(({ entry, tags }) => tags.length && !entry.token)) throw new TagsUnsupported();
     const sent = now();
-    try {
-      if (!token) await this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(ttl)}`);
-      else if (Number(await this.#set(name, data, { ttl, stale }, tags, ["TOKEN", token])) === 1) entry.validAt = sent;
-      else {
+    const batch = this.#isBatch(values) ? await this.#writeBatches(values) : undefined;
+    const replies = values.map((it) => batch?.get(it) ?? this.#writeOne(it).catch((error) => error));
+    const settled = batch?.size === values.length ? replies : await Promise.all(replies);
+    return values.map(({ name, entry }, at) => {
+      if (settled[at] instanceof Error) {
+        this.warn("A loaded value was not stored", settled[at]);
+        void this.release(name, entry);
+        return "failed";
+      }
+      if (!entry.token) return "stored";
+      if (Number(settled[at]) !== 1) {
         this.count("refusedStores");
         return "refused";
       }
+      entry.validAt = sent;
       return "stored";
-    } catch (error) {
-      if (tags.length && /tags are off|syntax error/.test(`${error}`)) throw new TagsUnsupported();
-      this.warn("A loaded value was not stored", error);
-      void this.release(name, entry);
-      return "failed";
+    });
+  }
+
+  /** @param {Loaded} value */
+  #writeOne({ name, entry: { data, token }, times, tags }) {
+    return token ? this.#set(name, data, times, tags, ["TOKEN", token.toString("latin1")]) : this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(times.ttl)}`);
+  }
+
+  /** Returns the replies for the values that it has sent. Those of one command have the same options. @param {Loaded[]} values */
+  async #writeBatches(values) {
+    const { tags } = values[0];
+    /** The groups of absent values have negative TTLs. @type {Map<number, Loaded[]>} */
+    const groups = new Map();
+    for (const value of values) {
+      const { data, token } = value.entry;
+      // A value with declared tags has an array of its own.
+      if (!token || value.tags !== tags || (data && data.length > this.#settings.compressAbove)) continue;
+      const id = data ? value.times.ttl : -value.times.ttl;
+      if (!groups.get(id)?.push(value)) groups.set(id, [value]);
     }
+    /** @type {Map<Loaded, unknown>} */
+    const replies = new Map();
+    const send = async (/** @type {Loaded[]} */ group) => {
+      /** @type {Word[]} */
+      const words = [];
+      for (const { name, entry } of group) words.push(name, entry.token?.toString("latin1") ?? "", wordOf(entry.data));
+      const options = this.#storeOptions(group[0].times, !group[0].entry.data, tags);
+      const batch = await this.#sendBatch("CACHE.MSET", words, 3, options).catch((error) => group.map(() => error));
+      batch?.forEach((reply, at) => replies.set(group[at], reply));
+    };
+    await Promise.all([...groups.values()].filter((group) => group.length > 1).map(send));
+    return replies;
+  }
+
+  /** @param {Times} times @param {boolean} isAbsent @param {string[]} tags */
+  #storeOptions({ ttl, stale }, isAbsent, tags) {
+    const options = ["TTL", `${millis(ttl)}`, "JITTER", `${Math.round(this.#settings.jitter * 100)}`];
+    if (stale) options.push("STALE", `${millis(stale)}`);
+    if (isAbsent) options.push("ABSENT");
+    if (tags.length) options.push("TAGS", `${tags.length}`, ...tags);
+    return options;
   }
 
   /**
@@ -500,7 +561,7 @@ class Store {
     try {
       if (!Number(await this.#set(name, data, times, tags, condition))) this.count("refusedStores");
     } catch (error) {
-      if (tags.length && (UNKNOWN.test(`${error}`) || /tags are off|syntax error/.test(`${error}`))) throw new TagsUnsupported();
+      if (tags.length && UNKNOWN.test(`${error}`)) throw new TagsUnsupported();
       if (UNKNOWN.test(`${error}`)) {
         this.#fallBack(false);
         await this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(times.ttl)}`);
@@ -514,30 +575,14 @@ class Store {
     }
   }
 
-  /**
-   * Stores a value that was loaded without a lease. Its source has not changed, so other regions keep their copies.
-   * @param {string} name @param {Buffer | null} data @param {{ttl: number, stale: number}} times @param {string[]} tags
-   */
-  async putLoaded(name, data, times, tags) {
-    try {
-      await this.put(name, data, times, tags, ["LOCAL"]);
-    } catch (error) {
-      // A server of 0.7 lacks the option, and keeps every such store in its region.
-      if (!(error instanceof TagsUnsupported || /syntax error/.test(`${error}`))) throw error;
-      await this.put(name, data, times, tags);
-    }
-  }
-
   /** @param {string} name @param {Buffer | null} data @param {{ttl: number, stale: number}} times @param {string[]} tags @param {Word[]} token */
-  #set(name, data, { ttl, stale }, tags, token) {
-    const options = [...token, "TTL", `${millis(ttl)}`, "STALE", `${millis(stale)}`, "JITTER", `${Math.round(this.#settings.jitter * 100)}`];
-    if (!data) options.push("ABSENT");
-    if (tags.length) options.push("TAGS", `${tags.length}`, ...tags);
+  #set(name, data, times, tags, token) {
+    const options = [...token, ...this.#storeOptions(times, !data, tags)];
     if (data && data.length > this.#settings.compressAbove && !this.#driver.isInMemory) {
       const packed = compress(data);
       if (packed.length < 0.9 * data.length) return this.request(["EVAL", SET_COMPRESSED, "1", name, packed, ...options], name);
     }
-    return this.#send("CACHE.SET", name, data ?? "", ...options);
+    return this.request(["CACHE.SET", name, wordOf(data), ...options], name);
   }
 
   /** Ends a load whose value is not stored. An old value goes too, because the source has answered with another. @param {string} name @param {Entry} entry */
@@ -569,12 +614,11 @@ class Store {
 
   /** @param {Word[]} names */
   async delete(names) {
-    await this.#soon(Promise.all(names.map((name) => this.#driver.send(["DEL", name], name))));
-  }
-
-  /** A read has the loader to turn to, whereas a deletion should outlast a failover. @param {Promise<unknown>} request */
-  #soon(request) {
-    return this.#noted(within(request, Math.min(2.5 * this.#settings.requestTimeout, this.#settings.timeout)));
+    /** @type {Map<string, Word[]>} */
+    const shards = new Map();
+    for (const name of names) if (!shards.get(this.#driver.shardOf(name))?.push(name)) shards.set(this.#driver.shardOf(name), [name]);
+    const attempt = (/** @type {Word[]} */ keys) => this.noted(Promise.all(keys.map((key) => this.#driver.send(["DEL", key], key))), keys[0], this.deletionTimeout);
+    await Promise.all([...shards.values()].map((keys) => this.insist(() => attempt(keys))));
   }
 
   /** @param {string} scope @param {string[]} names */
@@ -597,7 +641,7 @@ class Store {
   /** @param {string} pattern @param {number} patience If it is not 0, it replaces the client's own timeout. */
   async deleteMatching(pattern, patience = 0) {
     // A pass over all keys may take the whole `timeout`, which only a server that answers is given. A refusal is an answer.
-    await this.#soon(this.#driver.send(["EXISTS", pattern], pattern).catch(() => {}));
+    await this.noted(this.#driver.send(["EXISTS", pattern], pattern).catch(() => {}), pattern, this.deletionTimeout);
     if (await this.#invalidate(["MATCH", pattern], patience)) return;
     for (const primary of await this.#driver.primaries()) {
       let cursor = "0";
@@ -619,10 +663,10 @@ class Store {
   async #invalidate(selection, patience = 0) {
     const words = ["CACHE.INVALIDATE", ...selection];
     try {
-      await (patience ? this.#askPatiently(words, patience) : this.#driver.send(words));
+      await this.insist(() => (patience ? this.#askPatiently(words, patience) : this.#driver.send(words)));
       return true;
     } catch (error) {
-      if (UNKNOWN.test(`${error}`) || /tags are off/.test(`${error}`)) return false;
+      if (UNKNOWN.test(`${error}`)) return false;
       throw error;
     }
   }

@@ -17,7 +17,8 @@ from functools import partial
 from typing import Any, Literal, NamedTuple, Protocol
 from weakref import WeakKeyDictionary, WeakSet
 
-from ._frameworks import after_uvicorn, before_child_exit
+from ._breaker import Breaker
+from ._frameworks import after_uvicorn, before_child_exit, before_sigterm
 from ._globs import matching
 from ._options import TagsUnsupported
 from ._runtime import Command, Deadline, Tasks, Threads, log, now
@@ -35,6 +36,7 @@ PATTERNS_MAX = {"patterns": 100, "matches": 1000}
 SWEEP_TIMEOUT_MAX = 120
 # An application may create a cache for each request, and each may invalidate the same key.
 AUTHORS_MAX = 1000
+DELETE_IF_SAME = "return redis.call('PEXPIRETIME', KEYS[1]) == tonumber(ARGV[1]) and redis.call('DEL', KEYS[1]) or 0"
 OVERFLOW = "Too many invalidations have failed to remember each. The caches of this process that they concern will be emptied instead."
 DROPPED = "Too many invalidations have failed to remember each, so further ones are not repeated."
 LOST = "Failed invalidations are lost, so their entries stay until their TTLs end: %s"
@@ -71,7 +73,9 @@ class Sender(Protocol):
     def warn_once(self, message: str, *arguments: object) -> None: ...
     async def send(self, commands: Sequence[Command]) -> list[Any]: ...
     async def delete_tagged(self, scope: str, names: Sequence[str]) -> None: ...
-    async def delete_matching(self, pattern: str, socket_timeout: float, spared: Callable[[], Collection[str]], keeps_shared: bool) -> int: ...
+    async def delete_matching(
+        self, pattern: str, socket_timeout: float, spared: Callable[[], Collection[str]], keeps_shared: bool
+    ) -> int: ...
 
 
 class Member(Protocol):
@@ -100,6 +104,10 @@ class Item(NamedTuple):
     since: Since
 
 
+def deletion(name: str, since: Since) -> Command:
+    return ("EVAL", DELETE_IF_SAME, 1, name, since.expiry) if since.expiry else ("DEL", name)
+
+
 class Backlog:
     def __init__(self) -> None:
         self.engines: WeakSet[Member] = WeakSet()
@@ -114,6 +122,9 @@ class Backlog:
         self.is_refused = False
         # The client's last request has got no answer.
         self.is_cut_off = False
+        self.breaker = Breaker()
+        # The scopes of which some tags have found no room.
+        self.overflowed: set[str] = set()
         self.writes = Writes()
         self.reset()
 
@@ -146,7 +157,9 @@ class Backlog:
         for (kind, owner), items in hidden.groups.items() if hidden else ():
             if kind == "tags" and owner != scope:
                 continue
-            concerned: Iterable[str] = [name] if kind == "keys" else (it for it in items if kind == "tags" or matching(it, [name]))
+            concerned: Iterable[str] = (
+                [name] if kind == "keys" else (it for it in items if kind == "tags" or matching(it, [name]))
+            )
             if any(it in items and not self.writes.spares(name, items[it]) for it in concerned):
                 return True
         return False
@@ -156,6 +169,7 @@ class Backlog:
             self.engines.add(engine)
             self.is_stopped = False
         after_uvicorn(finish_at_shutdown)
+        before_sigterm(has_pending, finish_at_exit)
 
     def leave(self, engine: Member) -> None:
         """The application closes its client after its last cache, and a repetition would open it again."""
@@ -180,17 +194,26 @@ class Backlog:
         items = [self.groups.get(KEYS, OrderedDict()).get(name)]
         if MATCHES in self.groups or CLEARS in self.groups:
             with self.lock:
-                items += [item for group in (MATCHES, CLEARS) for pattern, item in self.groups.get(group, {}).items() if matching(pattern, [name])]
+                items += [
+                    item
+                    for group in (MATCHES, CLEARS)
+                    for pattern, item in self.groups.get(group, {}).items()
+                    if matching(pattern, [name])
+                ]
         return any(item and not self.writes.spares(name, item.since) for item in items)
 
     def has_any_tag(self, tags: Sequence[str]) -> bool:
         """An entry may have inherited tags of any scope."""
-        return any(tag.startswith(owner + ":") for kind, owner in list(self.groups) if kind == "tags" for tag in tags)
+        for (kind, scope), items in self.groups.copy().items():
+            names = [tag[len(scope) + 1 :] for tag in tags if kind == "tags" and tag.startswith(scope + ":")]
+            if any(name in items or scope in self.overflowed for name in names):
+                return True
+        return False
 
-    def covers(self, name: str, scope: str | None) -> bool:
-        """Only the server knows the tags of an entry, so a tag covers its whole scope, and a pattern its whole cache."""
+    def covers(self, name: str) -> bool:
+        """A pattern covers its whole cache. Only the server knows the tags of an entry, so its reply is checked for those."""
         return self.has_key(name) or any(
-            owner == scope if kind == "tags" else kind == "patterns" and name.startswith(owner) for kind, owner in list(self.groups)
+            kind == "patterns" and name.startswith(owner) for kind, owner in list(self.groups)
         )
 
     def add(self, engine: Member, group: Group, items: Iterable[str], since: Since) -> bool:
@@ -198,11 +221,15 @@ class Backlog:
         engine.store.count("failed_invalidations")
         after_uvicorn(finish_at_shutdown)
         before_child_exit(finish_at_exit)
+        before_sigterm(has_pending, finish_at_exit)
         with self.lock:
             self.grown_at = now()
             fits = all(self.insert(engine.author, group, item, since) for item in items)
             if not fits:
-                for other in [it for it in self.engines if it.scope == group.owner] if group.kind == "tags" else [engine]:
+                self.overflowed.add(group.owner)
+                for other in (
+                    [it for it in self.engines if it.scope == group.owner] if group.kind == "tags" else [engine]
+                ):
                     for pattern in other.everything:
                         self.insert(engine.author, Group("patterns", other.prefix), pattern, since, is_forced=True)
         if not fits:
@@ -218,7 +245,10 @@ class Backlog:
                 return False
             self.size += len(item) + ITEM_BYTES
         authors, earlier = items.get(item, ((), since))
-        items[item] = Item(authors if author in authors else (*authors[-AUTHORS_MAX:], author), max(since, earlier, key=lambda it: it.time))
+        items[item] = Item(
+            authors if author in authors else (*authors[-AUTHORS_MAX:], author),
+            max(since, earlier, key=lambda it: it.time),
+        )
         self.groups[group] = items
         return True
 
@@ -287,6 +317,8 @@ class Backlog:
                     items.move_to_end(item)
             if not items:
                 self.groups.pop(group, None)
+            if not self.groups:
+                self.overflowed.clear()
 
     async def send(self, store: Sender, group: Group, items: dict[str, Since]) -> list[str]:
         """Repeats invalidations, and returns those that need no further repetition."""
@@ -294,14 +326,25 @@ class Backlog:
             spared = [name for name, since in items.items() if self.writes.spares(name, since)]
             # The outcome of a running write decides whether its key is deleted.
             names = [name for name in items if name not in spared and name not in self.writes.running]
-            replies = await store.send([("DEL", name) for name in names])
-            self.is_refused = any(isinstance(it, store.exceptions.NoPermissionError) for it in replies)
+            replies = await store.send([deletion(name, items[name]) for name in names])
+            # Within a script, a missing right is an ordinary error.
+            self.is_refused = any(
+                isinstance(it, store.exceptions.NoPermissionError)
+                or isinstance(it, Exception)
+                and "ACL failure" in str(it)
+                for it in replies
+            )
             return spared + [name for name, reply in zip(names, replies) if not isinstance(reply, Exception)]
         try:
             if group.kind == "tags":
                 await store.delete_tagged(group.owner, list(items))
             for pattern, since in items.items() if group.kind != "tags" else ():
-                await store.delete_matching(pattern, self.sweep_timeout, partial(self.writes.spared_by, pattern, since), keeps_shared=group == CLEARS)
+                await store.delete_matching(
+                    pattern,
+                    self.sweep_timeout,
+                    partial(self.writes.spared_by, pattern, since),
+                    keeps_shared=group == CLEARS,
+                )
                 self.sweep_timeout = 0
         except TagsUnsupported:
             pass  # No entry has tags.
@@ -319,6 +362,10 @@ backlogs: WeakKeyDictionary[Any, Backlog] = WeakKeyDictionary()
 
 def backlog_of(client: Any) -> Backlog:
     return backlogs.setdefault(client, Backlog())
+
+
+def has_pending() -> bool:
+    return any(it.groups and not it.is_stopped for it in list(backlogs.values()))
 
 
 async def finish_at_shutdown() -> None:

@@ -8,7 +8,10 @@ from uuid import UUID
 
 from ._connections import is_in_memory
 from ._crowd import Crowd
+from ._kinds import UNKNOWN_TAGS, Kinds
+from ._lifetime import Lifetime, Seconds, Ttl
 from ._local import Local
+from ._names import Names
 from ._options import CacheError
 from ._outage import Outage
 from ._parts import Parts, bequeath, builders
@@ -25,6 +28,8 @@ class Core:
         """The loads of `limited_with` and of this cache count together for `max_loads`."""
         self.store, self.runtime, self.settings = store, store.runtime, store.settings
         self.prefix, self.scope, self.limited_with = prefix, store.settings.tag_scope or "", limited_with
+        self.names = Names(self.runtime.client, prefix)
+        self.kinds = Kinds(self.settings)
         self.is_closed = False
         self.pending: Pending | None = None
         self.reset()
@@ -46,10 +51,29 @@ class Core:
     def name(self, key: Key) -> str:
         if not isinstance(key, (str, int, UUID)):
             raise TypeError(f"a key must be a string, an integer or a UUID, not {type(key).__name__}")
-        return f"{self.prefix}{key}"
+        name = f"{self.prefix}{key}"
+        if self.names.inner and (other := self.names.other_cache(name)):
+            raise ValueError(
+                f"a key of the cache {self.prefix[:-1]!r} falls under the cache {other!r}: use that cache, or rename one of the two"
+            )
+        return name
 
     def scoped(self, tags: Iterable[str]) -> list[str]:
         return scoped_tags(self.scope, tags)
+
+    def lifetime(self, keys: Iterable[Key], ttl: Ttl | None, stale: Seconds | None) -> Lifetime:
+        if ttl is not None:
+            return Lifetime(ttl, self.settings.stale if stale is None else stale)
+        return self.kinds.lifetime([self.name(it) for it in keys], ttl, stale)
+
+    def with_declared(self, key: Key, name: str, tags: tuple[str, ...], has_own: bool) -> tuple[str, ...] | None:
+        """Adds the key's declared tags to those of its call. Returns None if the value must not be stored, as its tags are unknown."""
+        if not self.kinds.has_tags:
+            return tags
+        if (declared := self.kinds.tags(key, name, has_own)) is None:
+            self.store.warn_once(UNKNOWN_TAGS)
+            return None
+        return tuple(dict.fromkeys([*tags, *self.scoped(declared)]))
 
     def crowd(self, name: str) -> Crowd:
         return self.crowds.get(name) or self.crowds.setdefault(name, Crowd())
@@ -77,25 +101,39 @@ class Core:
         """Surrounds a call that bypasses the cache. It may still add tags, and an outer value inherits them."""
         parts = Parts(tags)
         try:
-            with parts.collecting():
+            with parts:
                 yield
         finally:
             self.hand_tags(parts.own)
 
-    async def fetch(self, loader: Callable[[Any], Any], keys: dict[str, Any], is_batch: bool, is_down: bool) -> tuple[dict[str, Any], bool]:
+    async def fetch(
+        self, loader: Callable[[Any], Any], keys: dict[str, Any], is_batch: bool, is_down: bool
+    ) -> tuple[dict[str, Any], bool]:
         """Returns the values of the source or of its queued writes, and whether they are known to be the newest."""
         pending: dict[str, bytes | None] | None = {}
         if self.pending:
             pending = None if is_down else await self.pending(list(keys))
-        values = {name: self.store.decode(data) for name, data in (pending or {}).items()}
+        values, is_newest = {}, pending is not None
+        for name, data in (pending or {}).items():
+            try:
+                values[name] = self.store.decode_queued(data)
+            except Exception as error:  # noqa: BLE001 - a codec may raise anything
+                self.store.warn("A queued write cannot be decoded, so its key is loaded without it", error)
+                is_newest = False
         if wanted := {name: key for name, key in keys.items() if name not in values}:
             began = now()
             try:
-                result = await self.runtime.call(loader, list(wanted.values()) if is_batch else next(iter(wanted.values())))
+                result = await self.runtime.call(
+                    loader, list(wanted.values()) if is_batch else next(iter(wanted.values()))
+                )
             finally:
                 self.store.counts["load_seconds"] += now() - began
             if is_batch and not hasattr(result, "items"):
-                raise TypeError(f"a loader of several keys must return a dict from keys to values, not {type(result).__name__}")
-            found = {self.name(key): value for key, value in result.items()} if is_batch else dict.fromkeys(wanted, result)
+                raise TypeError(
+                    f"a loader of several keys must return a dict from keys to values, not {type(result).__name__}"
+                )
+            found = (
+                {self.name(key): value for key, value in result.items()} if is_batch else dict.fromkeys(wanted, result)
+            )
             values |= {name: found.get(name) for name in wanted}
-        return values, pending is not None
+        return values, is_newest

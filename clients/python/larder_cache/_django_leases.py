@@ -1,7 +1,8 @@
 """What Larder adds to a back end of Django: `get_or_set` with a lease, deletions that last, and the store for pages and fragments."""
 
 import math
-from collections.abc import Callable, Iterable
+import re
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
@@ -11,19 +12,34 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
 from ._backlog import CLEARS, KEYS, MATCHES, Group
+from ._breaker import ONLY_SHARD
 from ._codecs import Codec
 from ._commits import on_commit
-from ._django_sessions import SessionReads, is_session
+from ._django_reads import Reads, is_session
 from ._django_values import PlainValues, Rendered, is_value, own_patterns
-from ._engine import KNOWN_OUTAGE, Engine
+from ._engine import Engine
 from ._globs import escaped
+from ._lifetime import Lifetime
 from ._loading import Call
 from ._options import CacheError, TagsUnsupported, settings_for
 from ._renders import Renders
-from ._runtime import Threads, finish, log
+from ._requests import KNOWN_OUTAGE
+from ._runtime import Threads, finish, log, now
 from ._store import Store
+from ._writes import Since
 
-OPTIONS = {"max_wait", "timeout", "request_timeout", "lease", "max_load_time", "max_loads", "max_fallback_loads", "refresh_pause", "on_event", "take_leases"}
+OPTIONS = {
+    "max_wait",
+    "timeout",
+    "request_timeout",
+    "lease",
+    "max_load_time",
+    "max_loads",
+    "max_fallback_loads",
+    "refresh_pause",
+    "on_event",
+    "take_leases",
+}
 # Before release 8, redis-py waits for ever by default.
 TIMEOUTS = {"socket_timeout": 5, "socket_connect_timeout": 5}
 # The lease of a page is not extended, because a response may be dropped without being rendered.
@@ -35,7 +51,7 @@ DEFERRED = "A deletion after a commit failed, and is repeated in the background:
 class Engines:
     values: Engine
     renders: Renders
-    sessions: SessionReads
+    reads: Reads
 
 
 # Django creates a back end for each thread or task, but all of them must share their requests.
@@ -43,11 +59,14 @@ shared: dict[str, Engines] = {}
 
 
 class Leases(BaseCache):
-    def _configure(self, server: object, params: dict[str, Any]) -> None:
+    def _configure(self, server: str | list[str] | None, params: dict[str, Any]) -> None:
         self._larder = dict(params.get("LARDER", {}))
         if unknown := self._larder.keys() - OPTIONS:
             raise ImproperlyConfigured(f"LARDER takes {sorted(OPTIONS)}, not {sorted(unknown)}")
         self._identity = repr((type(self), server, params.get("OPTIONS"), self._larder, self.key_prefix))
+        # Plain reads go to the further servers, whose failures say nothing about the primary.
+        has_replicas = len(re.split("[;,]", server) if isinstance(server, str) else server or ()) > 1
+        self._read_shard = "replicas" if has_replicas else ONLY_SHARD
         self.takes_leases = self._larder.pop("take_leases", True)
 
     if TYPE_CHECKING:
@@ -56,7 +75,10 @@ class Leases(BaseCache):
             """Returns a client of the primary, the codec of values, and the compressor if there is one."""
 
         def _ignores_errors(self) -> bool:
-            """Whether IGNORE_EXCEPTIONS is set."""
+            """Whether IGNORE_EXCEPTIONS is set. The reads of that back end must raise their errors anyway."""
+
+        def _log_ignored(self, error: Exception) -> None:
+            """Reports the error of a read."""
 
     def _name(self, key: Any, version: int | None) -> str:
         return str(self.make_and_validate_key(key, version=version))
@@ -87,13 +109,24 @@ class Leases(BaseCache):
         rendered = [self._pattern(it, None) for it in ("views.decorators.cache.cache_page.*", "template.cache.*")]
         # No pattern tells cached values from sessions, so those are never emptied.
         engine = Engine(values, "", [])
-        return Engines(engine, Renders(Engine(pages, "", rendered, limited_with=engine)), SessionReads(values.errors))
+        return Engines(
+            engine, Renders(Engine(pages, "", rendered, limited_with=engine)), Reads(values, self._read_shard)
+        )
 
     @property
     def renders(self) -> Renders:
         return self._engines.renders
 
-    def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+    def get_or_set(
+        self,
+        key: Any,
+        default: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *,
+        tags: Sequence[str] = (),
+    ) -> Any:
+        """A value with tags is returned only by this method, and is missing to `get`."""
         ttl = self._seconds(timeout)
         if ttl == 0:
             return super().get_or_set(key, default, timeout, version)
@@ -104,17 +137,26 @@ class Leases(BaseCache):
             has_loaded = True
             return default() if callable(default) else default
 
-        value = finish(self._engines.values.get(name, Call(load, ttl or math.inf, 0, (), store.settings.timeout)))
-        if has_loaded and not store.failures and not store.is_outdated(name) and not store.hides(name):
+        call = Call(load, Lifetime(ttl or math.inf, 0), tags, store.settings.timeout)
+        # Without a lease, no tag could invalidate the value. And a transaction must not read what it has invalidated.
+        if tags and (not self.takes_leases or self.renders.store.hides(name)):
+            with self._engines.values.uncached(tags):
+                return load(name)
+        value = finish(self._engines.values.get(name, call))
+        if has_loaded and not store.is_failing(name) and not store.is_outdated(name) and not store.hides(name):
             # The key now holds a value, even if it was once taken with `add`.
             store.backlog.writes.release_locks([name])
+            if call.outcomes.get(name) == "stored" and now() >= store.plain_until:
+                return value
             # Django's callers expect that a value which was set during the load wins.
             [data] = finish(store.send([("GET", name)]))
             return store.decode(data) if isinstance(data, bytes) and is_value(data) else value
         return value
 
-    async def aget_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
-        return await sync_to_async(self.get_or_set)(key, default, timeout, version)
+    async def aget_or_set(
+        self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, **options: Any
+    ) -> Any:
+        return await sync_to_async(self.get_or_set)(key, default, timeout, version, **options)
 
     def delete_on_commit(self, key: Any, version: int | None = None, using: str | None = None) -> None:
         """Deletes a key when the transaction of the database `using` commits, or at once outside a transaction.
@@ -145,25 +187,69 @@ class Leases(BaseCache):
             log.warning(DEFERRED, type(error).__name__, error)
 
     def _deleting(self, group: Group, items: list[str], delete: Callable[[], Any]) -> Any:
-        """Runs a deletion, and has it repeated after a failure and at the end of a transaction. A lock is released only once."""
+        """Runs a deletion, and has it repeated after a failure and at the end of a transaction. A lock is released only while it is the same one."""
         engine = self._engines.values
         writes = engine.store.backlog.writes
         locks = [it for it in items if it in writes.locks] if group == KEYS else writes.locks_under(items[0])
         repeated, since, result = [it for it in items if group != KEYS or it not in locks], writes.since(), None
         engine.repeat_after_transactions(group, repeated)
         try:
-            if repeated and not locks and engine.store.is_known_down():
+            if repeated and not locks and engine.store.is_known_down(items if group == KEYS else None):
                 if self._ignores_errors():
                     return None
                 raise engine.store.exceptions.ConnectionError(KNOWN_OUTAGE)
-            result = delete()
+            result = self._insisting(items, delete) if group == KEYS and items and not locks else delete()
             return result
         finally:
             # With IGNORE_EXCEPTIONS, a failure returns None.
             if result is not None:
                 writes.release_locks(locks)
-            elif repeated:
-                engine.store.backlog.add(engine, group, repeated, since)
+            else:
+                self._queue(group, repeated, locks, since)
+
+    def _queue(self, group: Group, items: list[str], locks: list[str], since: Since) -> None:
+        engine = self._engines.values
+        backlog = engine.store.backlog
+        if items:
+            backlog.add(engine, group, items, since)
+        for name in locks:
+            own = backlog.writes.since()
+            own.expiry = backlog.writes.locks.get(name, 0)
+            if own.expiry:
+                backlog.add(engine, KEYS, [name], own)
+
+    def _insisting(self, names: list[str], delete: Callable[[], Any]) -> Any:
+        """Lets a deletion outlast a failover. An error in a signal handler would roll its save back."""
+        store, began = self._engines.values.store, now()
+        try:
+            # With IGNORE_EXCEPTIONS, a failure returns None.
+            if (result := delete()) is not None:
+                store.note(ONLY_SHARD, began, result)
+                return result
+            failure = store.exceptions.TimeoutError()
+        except store.errors as error:
+            if not store.is_passing(error):
+                raise
+            failure = error
+        try:
+            if now() < began + store.settings.deletion_timeout:
+                return finish(store.delete(names, began))
+            store.note(ONLY_SHARD, began, failure)
+            raise failure
+        except store.errors:
+            if self._ignores_errors():
+                return None
+            raise
+
+    def _reading(self, read: Callable[[], Any], missing: Any, key: Any = None) -> Any:
+        reads = self._engines.reads
+        try:
+            return reads.of_session(read) if is_session(key) else reads.once(read)
+        except reads.requests.errors as error:
+            if not self._ignores_errors():
+                raise
+            self._log_ignored(error)
+            return missing
 
     def _sweep(self, pattern: str, keeps_shared: bool = False, page: int | None = None) -> int | None:
         store = self._engines.values.store
@@ -183,13 +269,21 @@ class Leases(BaseCache):
     def delete_many(self, keys: Iterable[Any], version: int | None = None, *args: Any, **options: Any) -> Any:
         keys = list(keys)
         delete = partial(super().delete_many, keys, version, *args, **options)
-        return delete() if any([*args, *options.values()]) else self._deleting(KEYS, [self._name(it, version) for it in keys], delete)
+        return (
+            delete()
+            if any([*args, *options.values()])
+            else self._deleting(KEYS, [self._name(it, version) for it in keys], delete)
+        )
 
     def delete_pattern(self, pattern: str, *args: Any, **options: Any) -> Any:
         """Deletes the keys that match a glob pattern, and returns their number."""
         given = dict(zip(["version", "prefix", "client"], args)) | options
         delete = partial(super().delete_pattern, pattern, *args, **options)
-        return delete() if given.get("client") else self._deleting(MATCHES, [self._pattern(pattern, given.get("version"), given.get("prefix"))], delete)
+        return (
+            delete()
+            if given.get("client")
+            else self._deleting(MATCHES, [self._pattern(pattern, given.get("version"), given.get("prefix"))], delete)
+        )
 
     def clear(self) -> Any:
         """Deletes this back end's keys in all versions, apart from those that regions share."""
@@ -197,17 +291,51 @@ class Leases(BaseCache):
         counts = [self._deleting(CLEARS, [it], partial(self._sweep, it, keeps_shared=True)) for it in patterns]
         return None if None in counts else True
 
-    def _writing(self, key: Any, version: int | None, write: Callable[[], Any], is_lock: bool) -> Any:
+    def _writing(self, key: Any, version: int | None, write: Callable[[], Any], is_lock: bool, timeout: Any) -> Any:
+        store, name = self._engines.values.store, self._name(key, version)
         # Django creates a session with `add`, and its deletion at a logout must last.
-        return self._engines.values.store.backlog.writes.record(self._name(key, version), write, is_lock and not is_session(key))
+        is_lock, began = is_lock and not is_session(key), now()
+        result = store.backlog.writes.record(name, write, is_lock)
+        if result and is_lock and (ttl := self._seconds(timeout)):
+            # The key may as well be a cached value, whose failed deletion must be repeated.
+            [expiry] = finish(store.send([("PEXPIRETIME", name)]))
+            if isinstance(expiry, int) and expiry > 0 and now() < began + ttl:
+                store.backlog.writes.take_lock(name, expiry)
+        return result
 
-    def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any) -> Any:
-        return self._writing(key, version, partial(super().add, key, value, timeout, version, *args, **options), True)
+    def add(
+        self,
+        key: Any,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *args: Any,
+        **options: Any,
+    ) -> Any:
+        return self._writing(
+            key, version, partial(super().add, key, value, timeout, version, *args, **options), True, timeout
+        )
 
-    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any) -> Any:
-        return self._writing(key, version, partial(super().set, key, value, timeout, version, *args, **options), bool(options.get("nx")))
+    def set(
+        self,
+        key: Any,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *args: Any,
+        **options: Any,
+    ) -> Any:
+        return self._writing(
+            key,
+            version,
+            partial(super().set, key, value, timeout, version, *args, **options),
+            bool(options.get("nx")),
+            timeout,
+        )
 
-    def set_many(self, data: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any) -> Any:
+    def set_many(
+        self, data: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any
+    ) -> Any:
         if not self._engines.values.store.backlog.writes.deletions:
             return super().set_many(data, timeout, version, *args, **options)
         # Only `set` tells whether it has succeeded, which decides whether a repeated deletion spares the key.
@@ -219,24 +347,25 @@ class Leases(BaseCache):
         return super().lock(key, version, *args, **options)
 
     def _is_outdated(self, key: Any, version: int | None) -> bool:
-        engines = shared.get(self._identity)
-        backlog = engines.values.store.backlog if engines else None
-        return bool(backlog and (backlog.groups or backlog.hidden) and engines and engines.values.store.bypasses(self._name(key, version)))
+        store = self._engines.values.store
+        return bool(store.backlog.groups or store.backlog.hidden) and store.bypasses(self._name(key, version))
 
     def get(self, key: Any, default: Any = None, version: int | None = None, *args: Any, **options: Any) -> Any:
         if self._is_outdated(key, version):
             return default
-        if is_session(key):
-            return self._engines.sessions.repeat(partial(super().get, key, default, version, *args, **options))
-        return super().get(key, default, version, *args, **options)
+        return self._reading(partial(super().get, key, default, version, *args, **options), default, key)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None, *args: Any, **options: Any) -> Any:
-        return super().get_many([key for key in keys if not self._is_outdated(key, version)], version, *args, **options)
+        wanted = [key for key in keys if not self._is_outdated(key, version)]
+        return self._reading(partial(super().get_many, wanted, version, *args, **options), {}) if wanted else {}
 
     def has_key(self, key: Any, version: int | None = None, *args: Any, **options: Any) -> Any:
-        return not self._is_outdated(key, version) and super().has_key(key, version, *args, **options)
+        read = partial(super().has_key, key, version, *args, **options)
+        return not self._is_outdated(key, version) and self._reading(read, None, key)
 
-    def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any) -> Any:
+    def touch(
+        self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any
+    ) -> Any:
         return not self._is_outdated(key, version) and super().touch(key, timeout, version, *args, **options)
 
     def _require_current(self, key: Any, version: int | None) -> None:
@@ -257,5 +386,5 @@ class Leases(BaseCache):
         return self._engines.values.stats()
 
     def invalidate_tags(self, *tags: str) -> None:
-        """Invalidates the pages and fragments with any of the tags. After a `CacheError`, the back end repeats that by itself."""
+        """Invalidates the pages, fragments and values with any of the tags. After a `CacheError`, the back end repeats that by itself."""
         finish(self.renders.engine.invalidate_tags(tags))

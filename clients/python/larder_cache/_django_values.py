@@ -17,8 +17,10 @@ from django.core.exceptions import ImproperlyConfigured
 from redis.exceptions import NoPermissionError, ResponseError
 
 from ._globs import escaped
+from ._lifetime import Terms
+from ._requests import is_unknown, says
 from ._runtime import Command, now
-from ._store import ENTRY_MAGIC, Entry, Store, is_unknown, millis, says
+from ._store import ENTRY_MAGIC, Entry, Store, millis
 
 FOREVER = 10 * 365 * 86_400
 # The start of a page's stamp. Other back ends unpickle it as None, and ignore the bytes that follow.
@@ -39,55 +41,56 @@ class PlainValues(Store):
     def hides(self, name: str) -> bool:
         return bool(self.backlog.hidden) and self.backlog.hides(name, None)
 
+    async def read_one(self, name: str, has_tags: bool, takes_stale: bool) -> Entry:
+        if self.backlog.groups or self.backlog.hidden or self.breaker.streaks:
+            return (await self.read([name], has_tags, False, takes_stale))[0]
+        entry = await self.read_value(name, False)
+        return entry.without_value(False) if entry.is_stale and not takes_stale else entry
+
     async def read_server(self, names: Sequence[str], has_tags: bool, shares: bool) -> list[Entry]:
-        [name] = names
-        if self.is_paused():
-            return [Entry("down")]
+        return [await self.read_value(name, shares) for name in names]
+
+    async def read_value(self, name: str, shares: bool) -> Entry:
         sent = now()
         [data] = await self.send([("GET", name)])
         if isinstance(data, Exception):
-            return [self.failed(data)]
+            return self.failed(data)
         if is_value(data):
-            return [self.hit(sent, data, None) or await self.discard(name)]
-        return [Entry("miss", sent) if sent < self.plain_until else await self.take_lease(name, shares)]
+            return self.hit(sent, data, None) or await self.discard(name)
+        return Entry("miss", sent) if sent < self.plain_until else await self.take_lease(name, shares)
 
     async def take_lease(self, name: str, shares: bool) -> Entry:
         sent = now()
-        [reply] = await self.ask_entries([("CACHE.GET", name, *self.read_options(shares))], shares)
+        [reply] = await self.ask_entries([name], self.read_options(shares), shares)
         if is_unknown(reply):
             self.fall_back()
             return Entry("miss", sent)
         if says(reply, "not a cache entry"):  # The value has just arrived.
             return Entry("busy")
-        if isinstance(reply, Exception):
-            return await self.recover(name, reply, False, sent)
-        state, value, token, *lease = reply
-        entry = Entry(state.decode(), sent, token=token) if state in (b"miss", b"busy") else self.hit(sent, value, token, state)
-        if not entry:
-            return await self.discard(name)
-        return entry.with_lease(*lease) if lease else entry
+        return await self.entry_of(name, reply, False, sent)
 
     def encode(self, value: Any) -> bytes:
         data: object = self.settings.codec.dumps(value)
         return data if isinstance(data, bytes) else str(data).encode()
 
-    def write_command(self, name: str, entry: Entry, ttl: float, stale: float, tags: Sequence[str]) -> Command:
-        if tags:
-            return super().write_command(name, entry, min(ttl, FOREVER), stale, tags)
-        expiry: Command = () if ttl == math.inf else ("PX", millis(ttl))
+    def write_command(self, name: str, entry: Entry, terms: Terms) -> Command:
+        if terms.tags:
+            return super().write_command(name, entry, terms._replace(ttl=min(terms.ttl, FOREVER)))
+        expiry: Command = () if terms.ttl == math.inf else ("PX", millis(terms.ttl))
         if entry.token:
             return ("EVAL", SET_IF_LEASED, 1, name, entry.token, entry.data or b"", *expiry)
         return ("EVAL", RUN, 1, name, "SET", entry.data or b"", "NX", *expiry)
 
     async def delete_on_server(self, pattern: str, socket_timeout: float, keeps_shared: bool) -> int | None:
         try:
-            return await self.invalidate("MATCH", pattern, *["KEEPSHARED"] * keeps_shared, socket_timeout=socket_timeout)
+            return await self.invalidate(
+                "MATCH", pattern, *["KEEPSHARED"] * keeps_shared, socket_timeout=socket_timeout
+            )
         except ResponseError as error:
-            lacks_option = keeps_shared and says(error, "takes either MATCH")  # Larder 0.7
-            if not lacks_option and not says(error, "MIXED") and not isinstance(error, NoPermissionError):
+            if not says(error, "MIXED") and not isinstance(error, NoPermissionError):
                 raise
             if not is_region(self.runtime.client):
-                return await self.delete_on_server(pattern, socket_timeout, False) if lacks_option else None
+                return None
             if not keeps_shared:
                 raise
             # Nothing else reaches the other regions and spares the shared keys.
@@ -133,5 +136,7 @@ def own_patterns(make_key: Callable[[str, Any], str], version: Any) -> list[str]
         pattern = escaped(start) + "*" + (escaped(end) if all(it.endswith(end) for it in samples) else "")
         patterns.append(pattern.replace(str(number), "[0-9]*"))
     if any(it.startswith("*") for it in patterns):
-        raise ImproperlyConfigured("clear() cannot tell this cache's keys from others: let the KEY_FUNCTION begin each with a fixed prefix")
+        raise ImproperlyConfigured(
+            "clear() cannot tell this cache's keys from others: let the KEY_FUNCTION begin each with a fixed prefix"
+        )
     return patterns

@@ -4,6 +4,7 @@ A caller may join a request that began before an invalidation, even one by anoth
 only if `Entry.valid_at` is later than the start of its own call. Otherwise it shares the next request, which is new enough.
 """
 
+import asyncio
 import functools
 import itertools
 import math
@@ -19,22 +20,24 @@ from ._changes import changes
 from ._core import Core, Key
 from ._frameworks import django_transaction, is_in_transaction, open_transactions
 from ._globs import escaped
-from ._lifetime import Lifetime
+from ._lifetime import Lifetime, Seconds, Ttl
 from ._loading import TOO_LATE, Call, checked_tags
 from ._local import Local, tag_changes
-from ._miss import Miss
+from ._miss import Miss, load_first
 from ._options import CacheError, CacheTimeout
-from ._parts import builders
+from ._parts import Parts, builders
 from ._refreshes import Refreshes
 from ._replicas import Replicas
+from ._requests import KNOWN_OUTAGE
 from ._runtime import Command, Threads, Work, finish, log, now
-from ._store import Entry, Outcome, Store, refuse_shared
+from ._sessions import watch_sessions
+from ._store import Entry, Outcome, Store, TagsOf, refuse_shared
 from ._writes import Since
 
+NewCall = Callable[[list[Any]], Call]
 REFRESH_CHECKS_MAX = 1000
 UNWARMED = "the loaded values cannot be stored: the cache is unavailable or full, or a failed invalidation is still being repeated"
 DEFERRED = "An invalidation at the end of a transaction failed, and is repeated in the background"
-KNOWN_OUTAGE = "the server has not answered the last requests"
 
 
 @dataclass(slots=True)
@@ -46,7 +49,14 @@ class Flight:
 
 
 class Engine(Core):
-    def __init__(self, store: Store, prefix: str, everything: Sequence[str], replicas: Store | None = None, limited_with: Core | None = None) -> None:
+    def __init__(
+        self,
+        store: Store,
+        prefix: str,
+        everything: Sequence[str],
+        replicas: Store | None = None,
+        limited_with: Core | None = None,
+    ) -> None:
         """The patterns `everything` empty the cache if the backlog of failed invalidations overflows."""
         super().__init__(store, prefix, limited_with)
         self.everything = everything
@@ -54,6 +64,7 @@ class Engine(Core):
         self.replicas = Replicas(replicas, store, self.scope) if replicas else None
         store.backlog.join(self)
         engines.add(self)
+        watch_sessions()
 
     def reset(self) -> None:
         super().reset()
@@ -65,6 +76,16 @@ class Engine(Core):
 
     def stats(self) -> dict[str, float]:
         return {**self.store.counts, "queued_invalidations": self.store.backlog.length()}
+
+    def call(
+        self,
+        loader: Callable[[Any], Any],
+        keys: Iterable[Key],
+        ttl: Ttl | None,
+        stale: Seconds | None,
+        tags: Sequence[str],
+    ) -> Call:
+        return Call(loader, self.lifetime(keys, ttl, stale), tags, self.settings.timeout)
 
     async def kept(self, local: Local, name: str, ttl: float) -> Entry | None:
         # A notice may still be on its way, and a loader would store what it builds from the old copy for a whole TTL.
@@ -115,7 +136,7 @@ class Engine(Core):
     async def get(self, key: Key, call: Call) -> Any:
         self.check_open()
         name = self.name(key)
-        if self.store.hides(name):
+        if self.store.backlog.hidden and self.store.hides(name):
             return (await self.load_aside(call, {name: key}))[name]
         if self.local and (kept := await self.kept(self.local, name, call.lifetime.ttl)):
             self.store.count("hits")
@@ -144,11 +165,14 @@ class Engine(Core):
                 return self.store.decode(self.handed(flight.entry, call.tags).data)
 
         try:
-            entry = flight.entry = (await self.store.read((name,), bool(call.tags), False, call.lifetime.stale > 0))[0]
+            entry = flight.entry = await self.store.read_one(name, bool(call.tags), call.lifetime.stale > 0)
         finally:
             self.detach(name, flight)
             if flight.event:
                 flight.event.set()
+        is_leased = entry.state == "miss" and entry.token and not self.outage
+        if is_leased and (loaded := await load_first(self, call, name, key, entry)):
+            return self.handed(loaded, call.tags).value
         if entry.is_stale:
             entry = (await self.check_refreshes({name: entry}, call))[name]
         if entry.token:
@@ -157,9 +181,13 @@ class Engine(Core):
             return (await self.miss(call, {name: key}, {name: entry}))[name]
         return self.served(name, entry, call.tags)
 
-    async def get_many(self, keys: Iterable[Any], call: Call) -> dict[Any, Any]:
+    async def get_batch(self, keys: Iterable[Any], new_call: NewCall) -> dict[Any, Any]:
         if isinstance(keys, str):
             raise TypeError("keys must be a list")
+        self.check_open()
+        return await self.get_many(batch, new_call(batch)) if (batch := list(keys)) else {}
+
+    async def get_many(self, keys: list[Any], call: Call) -> dict[Any, Any]:
         self.check_open()
         call.is_batch = True
         names = {key: self.name(key) for key in keys}
@@ -174,11 +202,17 @@ class Engine(Core):
                     values[name] = self.store.decode(kept.data)
             values |= await self.from_replicas([name for name in by_name if name not in values])
         missing = [name for name in by_name if name not in values]
-        entries = dict(zip(missing, await self.store.read(missing, bool(call.tags), False, call.lifetime.stale > 0))) if missing else {}
+        entries = (
+            dict(zip(missing, await self.store.read(missing, bool(call.tags), False, call.lifetime.stale > 0)))
+            if missing
+            else {}
+        )
         if call.is_warming and any(entry.state == "down" for entry in entries.values()):
             await self.store.release(entries)
             raise CacheError(UNWARMED)
-        for name, entry in (await self.refreshes.take_over(await self.check_refreshes(entries, call), by_name, call)).items():
+        for name, entry in (
+            await self.refreshes.take_over(await self.check_refreshes(entries, call), by_name, call)
+        ).items():
             if entry.state != "hit" or entry.token:
                 unserved[name] = entry
             else:
@@ -191,8 +225,16 @@ class Engine(Core):
         """Finds the values that the server has not supplied."""
         if not self.outage or call.is_warming:
             return await Miss(self, self.refreshes, call, keys).values(entries)
-        copies = {name: copy for name, entry in entries.items() if (copy := self.outage.instead_of(name, entry, call.lifetime.stale))}
-        due = {name: entries[name] for name, copy in copies.items() if copy.is_stale and name not in self.crowds and not self.store.is_resting(name)}
+        copies = {
+            name: copy
+            for name, entry in entries.items()
+            if (copy := self.outage.instead_of(name, entry, call.lifetime.stale))
+        }
+        due = {
+            name: entries[name]
+            for name, copy in copies.items()
+            if copy.is_stale and name not in self.crowds and not self.store.is_resting(name)
+        }
         if due and self.settings.background_refresh:
             self.refreshes.start(due, keys, call)
             due = {}
@@ -236,7 +278,7 @@ class Engine(Core):
             raise CacheError(UNWARMED)
         return value
 
-    async def warm(self, keys: Iterable[Any], new_call: Callable[[], Call], batch_size: int) -> int:
+    async def warm(self, keys: Iterable[Any], new_call: NewCall, batch_size: int) -> int:
         """Each batch is a call with a deadline of its own. Only one runs at a time, which spares the source."""
         if isinstance(keys, str):
             raise TypeError("keys must be a list")
@@ -245,10 +287,10 @@ class Engine(Core):
         self.check_open()
         rest, stored = iter(keys), 0
         while batch := list(itertools.islice(rest, batch_size)):
-            outcomes = await self.warm_batch(batch, new_call())
+            outcomes = await self.warm_batch(batch, new_call(batch))
             # An invalidation or a restart of the server has ended these leases.
             if refused := [key for key in batch if outcomes.get(self.name(key)) == "refused"]:
-                outcomes |= await self.warm_batch(refused, new_call())
+                outcomes |= await self.warm_batch(refused, new_call(refused))
             stored += list(outcomes.values()).count("stored")
         return stored
 
@@ -276,7 +318,11 @@ class Engine(Core):
     def claim_refresh_check(self, name: str) -> bool:
         with self.lock:
             crowd = self.crowds.get(name)
-            if now() < self.refresh_checks.get(name, -math.inf) or crowd and any(load.entry.lease for load in crowd.loads):
+            if (
+                now() < self.refresh_checks.get(name, -math.inf)
+                or crowd
+                and any(load.entry.lease for load in crowd.loads)
+            ):
                 return False
             if len(self.refresh_checks) >= REFRESH_CHECKS_MAX:
                 self.refresh_checks.clear()
@@ -288,21 +334,39 @@ class Engine(Core):
             if self.flights.get(name) is flight:
                 del self.flights[name]
 
-    async def put(self, values: Mapping[Any, Any], lifetime: Lifetime, tags: Sequence[str]) -> None:
+    def tags_of(self, keys: dict[str, Any], own: Sequence[str], inherited: Iterable[str] = ()) -> TagsOf:
+        common = tuple(dict.fromkeys([*self.scoped(checked_tags(own)), *inherited]))
+        return lambda name: self.with_declared(keys[name], name, common, bool(own))
+
+    async def put(self, values: Mapping[Any, Any], ttl: Ttl | None, stale: Seconds | None, tags: Sequence[str]) -> None:
         self.check_open()
-        by_name = {self.name(key): value for key, value in values.items()}
-        if by_name:
-            await self.invalidating(self.store.put(by_name, lifetime, self.scoped(checked_tags(tags))), KEYS, list(by_name))
+        if keys := {self.name(key): key for key in values}:
+            by_name = {name: values[key] for name, key in keys.items()}
+            lifetime, tags_of = self.lifetime(values, ttl, stale), self.tags_of(keys, tags)
+            await self.invalidating(self.store.put(by_name, lifetime, tags_of), KEYS, list(keys))
 
     async def write_through(
-        self, key: Key, write: Callable[[Any], Any], lifetime: Lifetime, tags: Sequence[str], version: Callable[[Any], int] | None,
+        self,
+        key: Key,
+        write: Callable[[Any], Any],
+        ttl: Ttl | None,
+        stale: Seconds | None,
+        tags: Sequence[str],
+        version: Callable[[Any], int] | None,
     ) -> Any:
         if self.pending:
-            raise TypeError("a cache with a WriteBehind takes no write_through, because an older queued write would undo it: call its write")
-        name, scoped = self.name(key), self.scoped(checked_tags(tags))
+            raise TypeError(
+                "a cache with a WriteBehind takes no write_through, because an older queued write would undo it: call its write"
+            )
+        name, lifetime = self.name(key), self.lifetime([key], ttl, stale)
+        # An invalid tag is refused before the write.
+        self.scoped(checked_tags(tags))
+        parts = Parts(tags)
         token = await self.reserve(name)
         try:
-            value = await self.runtime.call(write, key)
+            with parts:
+                value = await self.runtime.call(write, key)
+            tags_of = self.tags_of({name: key}, parts.own, parts.inherited)
             condition = version_option(version(value)) if version and value is not None else ()
         except BaseException as error:
             self.repeat_after_transactions(KEYS, [name])
@@ -312,13 +376,13 @@ class Engine(Core):
         if isinstance(self.runtime, Threads) and is_in_transaction():
             self.repeat_after_transactions(KEYS, [name])
             token = None
-        await self.fill(name, token, value, lifetime, scoped, condition)
+        await self.fill(name, token, value, lifetime, tags_of, condition)
         return value
 
     async def reserve(self, name: str) -> bytes | None:
         """Begins a write to the source. Without a token, the write can only invalidate the key."""
         self.check_open()
-        token = None if self.store.is_known_down() else await self.store.reserve(name)
+        token = None if self.store.is_failing(name) else await self.store.reserve(name)
         self.forget(KEYS, [name])
         return token
 
@@ -331,10 +395,22 @@ class Engine(Core):
             self.store.backlog.add(self, KEYS, [name], self.store.backlog.writes.since())
             self.forget(KEYS, [name])
 
-    async def fill(self, name: str, token: bytes | None, value: Any, lifetime: Lifetime, tags: Sequence[str], condition: Command = ()) -> None:
+    async def fill(
+        self,
+        name: str,
+        token: bytes | None,
+        value: Any,
+        lifetime: Lifetime,
+        tags_of: TagsOf,
+        condition: Command = (),
+    ) -> None:
         """Ends a write that has succeeded. None is not cached, because a function that returns nothing has not deleted its row."""
         is_stored = token and value is not None
-        work = self.store.put({name: value}, lifetime, tags, ("TOKEN", token or b"", *condition)) if is_stored else self.store.delete([name])
+        work = (
+            self.store.put({name: value}, lifetime, tags_of, ("TOKEN", token or b"", *condition))
+            if is_stored
+            else self.store.delete([name])
+        )
         await self.invalidating(work, KEYS, [name])
 
     async def invalidate(self, keys: Sequence[Key]) -> None:
@@ -371,35 +447,72 @@ class Engine(Core):
             deadline = now() + self.settings.timeout
             for ended in self.invalidations.copy():
                 await self.runtime.wait(ended, deadline)
-            await backlog.last_try(self.store, lambda: bool(backlog.groups) if len(backlog.engines) == 1 else backlog.has_items_of(self))
+            await backlog.last_try(
+                self.store, lambda: bool(backlog.groups) if len(backlog.engines) == 1 else backlog.has_items_of(self)
+            )
         finally:
             backlog.leave(self)
         if backlog.is_stopped:
             backlog.report_loss()
             self.runtime.disconnect()
         if self.invalidations or backlog.has_items_of(self):
-            fate = "their entries stay until their TTLs end" if backlog.is_stopped else "they are repeated only while another cache of its client is open"
+            fate = (
+                "their entries stay until their TTLs end"
+                if backlog.is_stopped
+                else "they are repeated only while another cache of its client is open"
+            )
             raise CacheError(f"the cache is closed, but some of its invalidations have not succeeded: {fate}")
 
     def repeat_after_transactions(self, group: Group, items: Sequence[str]) -> None:
-        """Until a transaction commits, other callers still load the old rows. The frameworks have transactions only on threads."""
-        if items and isinstance(self.runtime, Threads):
-            for after in open_transactions():
-                after(functools.partial(self.repeat, group, items, self.store.backlog.writes.since(is_in_transaction=True)))
-            if is_open := django_transaction():
-                self.store.backlog.hide(group, items, is_open)
+        """Until a transaction commits, other callers still load the old rows."""
+        has_threads = isinstance(self.runtime, Threads)
+        for repetitions in open_transactions(has_threads) if items else ():
+            since = self.store.backlog.writes.since(is_in_transaction=True)
+            if has_threads:
+                repeat = functools.partial(self.repeat_now, group)
+            else:
+                # The other tasks of this thread do not see the transaction's rows, so their writes spare no key.
+                since.thread = None
+                repeat = functools.partial(self.repeat_soon, asyncio.get_running_loop(), group)
+            repetitions.add((self, group), repeat, dict.fromkeys(items, since))
+        if items and has_threads and (is_open := django_transaction()):
+            self.store.backlog.hide(group, items, is_open)
 
-    def repeat(self, group: Group, items: Sequence[str], since: Since) -> None:
-        """Never raises, because the transaction has ended."""
-        backlog, since.visible_at = self.store.backlog, now()
+    def repeat_now(self, group: Group, items: dict[str, Since]) -> None:
+        finish(self.repeat(group, items, None))
+
+    def repeat_soon(self, loop: asyncio.AbstractEventLoop, group: Group, items: dict[str, Since]) -> None:
+        """The events of a session cannot await, and may run on another thread."""
+        ended = self.runtime.event()
+        self.invalidations.add(ended)
+        try:
+            loop.call_soon_threadsafe(lambda: self.runtime.spawn(self.repeat(group, items, ended)))
+        except RuntimeError:
+            self.invalidations.discard(ended)
+            log.warning("A transaction has outlived its event loop, so its invalidations are not repeated.")
+
+    async def repeat(self, group: Group, items: dict[str, Since], ended: Any) -> None:
+        """Raises no error, because the transaction has ended."""
+        backlog, done = self.store.backlog, set[str]()
+        for since in items.values():
+            since.visible_at = now()
         backlog.hidden_here()
-        # Each further try would hold the request for as long as the first.
-        is_down = self.store.is_out or self.store.failures and now() < self.store.paused_until
-        done = set() if is_down else set(finish(backlog.send(self.store, group, dict.fromkeys(items, since))))
-        if failed := [it for it in items if it not in done]:
-            backlog.add(self, group, failed, since)
-            log.warning(DEFERRED)
-        self.forget(group, items)
+        try:
+            # Each further try would hold the request for as long as the first.
+            if not any(map(self.store.is_failing, items)):
+                done.update(await backlog.send(self.store, group, items))
+        finally:
+            failed: dict[Since, list[str]] = {}
+            for item in (it for it in items if it not in done):
+                failed.setdefault(items[item], []).append(item)
+            for since, names in failed.items():
+                backlog.add(self, group, names, since)
+            if failed:
+                log.warning(DEFERRED)
+            self.forget(group, list(items))
+            if ended:
+                self.invalidations.discard(ended)
+                ended.set()
 
     def forget(self, group: Group, items: Sequence[str]) -> None:
         """Drops what this process knows of invalidated entries."""
@@ -422,7 +535,7 @@ class Engine(Core):
         ended, since = self.runtime.event(), self.store.backlog.writes.since()
         self.invalidations.add(ended)
         try:
-            if items and self.store.is_known_down():
+            if items and self.store.is_known_down(items if group == KEYS else None):
                 work.close()
                 raise self.store.exceptions.ConnectionError(KNOWN_OUTAGE)
             await work
@@ -432,7 +545,9 @@ class Engine(Core):
                 self.store.warn("An invalidation failed, and is repeated in the background", error)
                 self.outage.begin(items[0] if group == KEYS else self.prefix)
                 return
-            raise CacheError(f"the invalidation failed, and is repeated in the background: {type(error).__name__}: {error}") from error
+            raise CacheError(
+                f"the invalidation failed, and is repeated in the background: {type(error).__name__}: {error}"
+            ) from error
         except BaseException as error:
             # The caller was cancelled or interrupted. Other errors are those of a value or an argument, which repeating cannot fix.
             if not isinstance(error, Exception | GeneratorExit):

@@ -9,11 +9,29 @@ from ._loading import TOO_LATE, Call, Load, outer_loads
 from ._options import CacheTimeout
 from ._orphans import Orphan
 from ._refreshes import Refreshes
+from ._requests import POLL
 from ._runtime import now
-from ._store import POLL, Entry
+from ._store import Entry
 
-SLOW = "A load took longer than 'max_wait' (%g s), so other callers load too. Raise that option if your loads are this slow."
-PERMIT_POLL = 0.1
+SLOW = "A load took longer than 'max_wait' (%g s), so waiting processes load too. Raise that option if your loads are this slow."
+
+
+async def load_first(engine: Core, call: Call, name: str, key: Any, entry: Entry) -> Entry | None:
+    """The usual miss, which needs no rules for waiting: the call owns the lease. Returns None if the key has a crowd here."""
+    with engine.lock:
+        if name in engine.crowds:
+            return None
+        crowd = engine.crowds[name] = Crowd(calls={call: call.began}, changed_at=now())
+        load = Load(engine, call, {name: key}, {name: entry}, {name: crowd})
+    try:
+        engine.store.count("misses")
+        engine.hand_tags(call.tags)
+        return (await load.values())[name]
+    finally:
+        with engine.lock:
+            del crowd.calls[call]
+            for running in crowd.loads:
+                running.cancel_unless_wanted()
 
 
 class Miss:
@@ -25,6 +43,7 @@ class Miss:
         self.unused: list[Orphan] = []
         self.has_waited = self.is_overdue = False
         self.poll_at = -math.inf
+        self.due_at = math.inf
 
     async def values(self, replies: dict[str, Entry]) -> dict[str, Any]:
         values: dict[str, Any] = {}
@@ -33,17 +52,23 @@ class Miss:
             self.join(replies)
             while self.waiters:
                 with self.engine.lock:
-                    decided = now()
-                    found, load = self.collect(replies), await self.choose_load(replies)
+                    found = self.collect(replies)
+                    load = self.choose_load(replies)
                     event = self.enlist() if self.waiters and not load else None
                 replies = {}
                 if load:
                     if self.is_overdue:
                         self.store.warn_once(SLOW, self.store.settings.max_wait)
-                    values |= {name: self.engine.handed(entry, self.call.tags).value for name, entry in (await load.values()).items()}
+                    values |= {
+                        name: self.engine.handed(entry, self.call.tags).value
+                        for name, entry in (await load.values()).items()
+                    }
                 elif event:
-                    replies = await self.wait(event, decided)
-                values |= {name: self.store.decode(self.engine.handed(entry, self.call.tags).data) for name, entry in found.items()}
+                    replies = await self.wait(event)
+                values |= {
+                    name: self.store.decode(self.engine.handed(entry, self.call.tags).data)
+                    for name, entry in found.items()
+                }
             return values
         finally:
             with self.engine.lock:
@@ -108,39 +133,37 @@ class Miss:
                 self.leave(name)
         return found
 
-    async def choose_load(self, replies: dict[str, Entry]) -> Load | None:
-        """Never suspends. Loading its own keys before it waits keeps two overlapping batches from waiting for each other."""
+    def choose_load(self, replies: dict[str, Entry]) -> Load | None:
+        """Loading its own keys before it waits keeps two overlapping batches from waiting for each other."""
         entries = {name: entry for name, entry in replies.items() if self.must_load(entry)}
         for name in self.waiters:
             if any(load.engine is self.engine and name in load.entries for load in self.outer):
                 # The outer load holds the lease, and would wait for itself.
                 entries.setdefault(name, Entry("nested"))
-        steps = {waiter.step() for name, waiter in self.waiters.items() if name not in entries}
-        gives_up, has_permit = "load for all" in steps, False
-        if "load alone" in steps and not gives_up:
-            gives_up = bool(entries) or any(load.has_permit for load in self.outer)
-            if not gives_up:
-                gives_up = has_permit = await self.runtime.try_acquire(self.engine.fallback_loads)
-        if gives_up:
+        if any(waiter.is_due() for name, waiter in self.waiters.items() if name not in entries):
             # A batch takes all its keys along, because a load for each in turn would add up.
             entries = {name: entries.get(name, waiter.crowd.seen) for name, waiter in self.waiters.items()}
-            self.is_overdue = any(now() >= waiter.share_at for waiter in self.waiters.values() if waiter.crowd.seen.state == "busy")
+            self.is_overdue = any(
+                now() >= waiter.share_at for waiter in self.waiters.values() if waiter.crowd.seen.state == "busy"
+            )
         if not entries:
             return None
-        load = Load(self.engine, self.call, self.keys, entries, {name: self.waiters[name].crowd for name in entries}, has_permit)
+        load = Load(self.engine, self.call, self.keys, entries, {name: self.waiters[name].crowd for name in entries})
         for name in entries:
             self.leave(name)
         return load
 
     def enlist(self) -> Any:
         """Returns the event to wait for. A batch polls for itself."""
-        crowd = next(iter(self.waiters.values())).crowd
+        waiter = next(iter(self.waiters.values()))
+        crowd = waiter.crowd
+        self.due_at = waiter.loads_at() if waiter.is_informed() else math.inf
         if not self.call.is_batch:
             crowd.poller = crowd.poller or self
         crowd.event = crowd.event or self.runtime.event()
         return crowd.event
 
-    async def wait(self, event: Any, decided: float) -> dict[str, Entry]:
+    async def wait(self, event: Any) -> dict[str, Entry]:
         """Returns when the decision may have changed, with the server's replies if it was asked."""
         call, waiter = self.call, next(iter(self.waiters.values()))
         if not self.has_waited:
@@ -148,10 +171,12 @@ class Miss:
             self.store.count("waits")
         if now() >= call.deadline:
             raise CacheTimeout(TOO_LATE)
-        until = min(call.deadline, waiter.next_change(decided))
+        until = min(call.deadline, self.due_at)
         if call.is_batch or waiter.crowd.poller is self and waiter.crowd.seen.state != "down":
             if now() >= self.poll_at or waiter.crowd.changed_at > self.poll_at - POLL:
-                entries = await self.store.read(list(self.waiters), bool(call.tags), shares=True, takes_stale=call.lifetime.stale > 0)
+                entries = await self.store.read(
+                    list(self.waiters), bool(call.tags), shares=True, takes_stale=call.lifetime.stale > 0
+                )
                 self.poll_at = now() + POLL
                 replies = dict(zip(self.waiters, entries))
                 leased = {name: entry for name, entry in replies.items() if entry.owns_lease()}
@@ -159,7 +184,5 @@ class Miss:
             until = min(until, self.poll_at)
         elif not waiter.is_informed():
             until = min(until, now() + POLL)
-        elif now() >= waiter.alone_at():
-            until = min(until, now() + PERMIT_POLL)
         await self.runtime.wait(event, until)
         return {}

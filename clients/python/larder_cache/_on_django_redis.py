@@ -89,7 +89,14 @@ class LeaseAware(DefaultClient):
         return {key: value for key, value in super().get_many(*args, **kwargs).items() if value is not LEASED}
 
     def set(
-        self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, client: Any = None, nx: bool = False, xx: bool = False,
+        self,
+        key: Any,
+        value: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        client: Any = None,
+        nx: bool = False,
+        xx: bool = False,
     ) -> Any:
         if xx:
             self._ask(END_LEASE, key, version)
@@ -110,7 +117,14 @@ class LeaseAware(DefaultClient):
     def _owner(self) -> Any:
         return self._backend.owner if isinstance(self._backend, Extras) else self._backend
 
-    def delete_pattern(self, pattern: str, version: int | None = None, prefix: str | None = None, client: Any = None, itersize: int | None = None) -> Any:
+    def delete_pattern(
+        self,
+        pattern: str,
+        version: int | None = None,
+        prefix: str | None = None,
+        client: Any = None,
+        itersize: int | None = None,
+    ) -> Any:
         if client is not None:
             return super().delete_pattern(pattern, version, prefix, client, itersize)
         return self._owner._sweep(self.make_pattern(pattern, version=version, prefix=prefix), page=itersize)
@@ -128,7 +142,25 @@ def lease_aware(client_class: type) -> Any:
     return LeaseAware if client_class is DefaultClient else type(client_class.__name__, (client_class, LeaseAware), {})
 
 
-class OnDjangoRedis(Leases, RedisCache):
+def raising(name: str) -> Callable[..., Any]:
+    def method(self: Any, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return getattr(self.client, name)(*args, **kwargs)
+        except ConnectionInterrupted as error:
+            raise error.__cause__ or error from None
+
+    return method
+
+
+class StrictReads(RedisCache):
+    """Its reads raise in spite of IGNORE_EXCEPTIONS, so that `Leases` can tell a failure from a miss."""
+
+    get = raising("get")
+    get_many = raising("get_many")
+    has_key = raising("has_key")
+
+
+class OnDjangoRedis(Leases, StrictReads):
     """The back end for settings that have options of django-redis."""
 
     def __init__(self, server: Any, params: dict[str, Any]) -> None:
@@ -138,16 +170,26 @@ class OnDjangoRedis(Leases, RedisCache):
             options["CONNECTION_POOL_KWARGS"] = others | options.get("CONNECTION_POOL_KWARGS", {})
         if options.get("SENTINELS") and not hasattr(site, "DJANGO_REDIS_CONNECTION_FACTORY"):
             options.setdefault("CONNECTION_FACTORY", "django_redis.pool.SentinelConnectionFactory")
-        RedisCache.__init__(self, server, params if options == params.get("OPTIONS") else {**params, "OPTIONS": options})
+        RedisCache.__init__(
+            self, server, params if options == params.get("OPTIONS") else {**params, "OPTIONS": options}
+        )
         self._configure(server, params)
         self._client_cls: type = lease_aware(self._client_cls)
 
     def _parts(self) -> tuple[Any, Any, Any]:
         client = self.client
-        return client.get_client(write=True), SimpleNamespace(dumps=client.encode, loads=client.decode), client._compressor
+        return (
+            client.get_client(write=True),
+            SimpleNamespace(dumps=client.encode, loads=client.decode),
+            client._compressor,
+        )
 
     def _ignores_errors(self) -> bool:
         return bool(self._ignore_exceptions)
+
+    def _log_ignored(self, error: Exception) -> None:
+        if self._log_ignored_exceptions:
+            self.logger.error("Exception ignored", exc_info=error)
 
     def _name(self, key: Any, version: int | None) -> str:
         return str(self.client.make_key(key, version=version))
@@ -165,7 +207,11 @@ class Borrowed(LeaseAware):
         return self._backend.owner._connections._serializer.dumps(value)
 
     def decode(self, value: Any) -> Any:
-        return self._backend.owner._connections._serializer.loads(value) if not isinstance(value, bytes) or is_value(value) else LEASED
+        return (
+            self._backend.owner._connections._serializer.loads(value)
+            if not isinstance(value, bytes) or is_value(value)
+            else LEASED
+        )
 
 
 class Extras(RedisCache):

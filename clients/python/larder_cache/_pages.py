@@ -20,7 +20,13 @@ from django.http import Http404
 from django.http.multipartparser import MultiPartParserError
 from django.middleware.cache import CacheMiddleware
 from django.utils import timezone, translation
-from django.utils.cache import has_vary_header, patch_cache_control, patch_vary_headers
+from django.utils.cache import (
+    get_conditional_response,
+    has_vary_header,
+    patch_cache_control,
+    patch_vary_headers,
+    set_response_etag,
+)
 from django.views.decorators.cache import cache_page as plain_cache_page
 
 from ._inputs import AUTHORIZATION, NOBODY, USER, Inputs
@@ -53,7 +59,38 @@ def header_of(name: str) -> str:
 def is_refusal(error: BaseException) -> bool:
     """Whether Django or a REST framework answers this exception with a 4xx status."""
     status = getattr(error, "status_code", None)
-    return isinstance(error, (Http404, PermissionDenied, BadRequest, SuspiciousOperation, MultiPartParserError)) or isinstance(status, int) and status < 500
+    return (
+        isinstance(error, (Http404, PermissionDenied, BadRequest, SuspiciousOperation, MultiPartParserError))
+        or isinstance(status, int)
+        and status < 500
+    )
+
+
+def without_directive(response: Any, name: str) -> None:
+    directives = (it.strip() for it in response.get("Cache-Control", "").split(","))
+    if kept := [it for it in directives if it and it.partition("=")[0].lower() != name]:
+        response["Cache-Control"] = ", ".join(kept)
+    else:
+        del response["Cache-Control"]
+
+
+def require_revalidation(response: Any) -> None:
+    """No invalidation reaches a browser, so that must ask before each use. With an ETag, the answer is short."""
+    without_directive(response, "max-age")
+    del response["Expires"]
+    patch_cache_control(response, no_cache=True)
+    response._larder_revalidates = True
+    if not response.has_header("ETag"):
+        set_response_etag(response)
+        response._larder_etag = response.get("ETag")
+
+
+def undo_revalidation(response: Any) -> None:
+    """An outer page must not take the headers of an inner one for the wishes of its view, which may also have changed the content."""
+    if vars(response).pop("_larder_revalidates", False):
+        without_directive(response, "no-cache")
+        if response.get("ETag") == vars(response).pop("_larder_etag", None):
+            del response["ETag"]
 
 
 class Verdict(CacheMiddleware):
@@ -79,7 +116,12 @@ class Verdict(CacheMiddleware):
         # The middleware that adds cookies for these runs only after a view's decorators.
         session, messages = getattr(request, "session", None), getattr(request, "_messages", None)
         has_messages = getattr(messages, "added_new", False) or getattr(messages, "used", False) and len(messages or ())
-        return not (response.cookies or has_messages or getattr(session, "modified", False) or request.META.get("CSRF_COOKIE_NEEDS_UPDATE"))
+        return not (
+            response.cookies
+            or has_messages
+            or getattr(session, "modified", False)
+            or request.META.get("CSRF_COOKIE_NEEDS_UPDATE")
+        )
 
 
 class Visit:
@@ -87,7 +129,12 @@ class Visit:
 
     def __init__(self, request: Any, verdict: Verdict, tags: Sequence[str], stale: float) -> None:
         # A REST framework wraps Django's request.
-        self.request, self.verdict, self.parts, self.stale = getattr(request, "_request", request), verdict, Parts(tags), stale
+        self.request, self.verdict, self.parts, self.stale = (
+            getattr(request, "_request", request),
+            verdict,
+            Parts(tags),
+            stale,
+        )
         self.cache = caches[verdict.cache_alias]
         self.renders, self.name, self.entry = self.cache.renders, "", Entry("down")
         self.key, self.has_ended, self.began = "", False, now()
@@ -103,13 +150,18 @@ class Visit:
         language = getattr(request, "LANGUAGE_CODE", translation.get_language())
         url = digest(request.build_absolute_uri(), language, timezone.get_current_timezone_name())
         bequeath(self.renders.engine.scoped(self.parts.own))
-        self.key, key_of_get = (f"views.decorators.cache.cache_page.{self.verdict.key_prefix}.{it}.{url}" for it in (request.method, "GET"))
+        self.key, key_of_get = (
+            f"views.decorators.cache.cache_page.{self.verdict.key_prefix}.{it}.{url}" for it in (request.method, "GET")
+        )
         # An outer page may hold the lease of the same key, for which this request would wait.
         if self.inputs.user is None or any(outer.key == self.key for outer in self.outer):
             return None
         response = finish(self.look_up(key_of_get, may_render=False)) if request.method == "HEAD" else None
         if response is not None or (response := finish(self.look_up(self.key, may_render=True))) is not None:
             store.count("hits")
+            # An outer page needs the content.
+            if hasattr(response, "_larder_revalidates") and not self.outer:
+                return get_conditional_response(request, etag=response.get("ETag"), response=response)
             return response
         store.count("hits" if self.entry.value else "misses")
         store.count("loads")
@@ -137,7 +189,11 @@ class Visit:
                     self.path[name], suffix = names, f".{wanted}"
                     continue
                 try:
-                    if names and names[-1].startswith(STAMPED) and names[-1] != f"{STAMPED}{await self.stamps.current()}":
+                    if (
+                        names
+                        and names[-1].startswith(STAMPED)
+                        and names[-1] != f"{STAMPED}{await self.stamps.current()}"
+                    ):
                         await self.stamps.delete_page(name)
                         continue
                 except store.errors as error:
@@ -168,7 +224,9 @@ class Visit:
         log.error("The view of %s failed, so its old page is served", self.request.path, exc_info=error)
         for connection in connections.all(initialized_only=True):
             # The exception would have rolled the request's transaction back.
-            if connection.settings_dict["ATOMIC_REQUESTS"] and any(not it._from_testcase for it in connection.atomic_blocks):
+            if connection.settings_dict["ATOMIC_REQUESTS"] and any(
+                not it._from_testcase for it in connection.atomic_blocks
+            ):
                 connection.set_rollback(True)
         return self.page_of(self.entry)
 
@@ -194,7 +252,7 @@ class Visit:
         self.request._larder_visits = (*self.outer, self)
         self.inputs.watch()
         try:
-            with self.parts.collecting():
+            with self.parts:
                 yield
         finally:
             self.request._larder_visits = self.outer
@@ -215,7 +273,9 @@ class Visit:
         self.has_ended = True
         self.renders.store.count("load_errors")
         # The event loop must not wait for the server.
-        (self.renders.engine.runtime.spawn if is_async else finish)(self.renders.decline(self.name, self.entry, is_gone, has_failed=True))
+        (self.renders.engine.runtime.spawn if is_async else finish)(
+            self.renders.decline(self.name, self.entry, is_gone, has_failed=True)
+        )
 
     def finish(self, response: Any) -> Any:
         if not callable(getattr(response, "render", None)) or getattr(response, "is_rendered", False):
@@ -233,7 +293,7 @@ class Visit:
         def guarded_render() -> Any:
             restore()
             try:
-                with self.guarding(), self.parts.collecting():
+                with self.guarding(), self.parts:
                     return render()
             except Exception as error:  # noqa: BLE001 - it is raised again unless there is an old page
                 return self.old_page(error)
@@ -241,7 +301,7 @@ class Visit:
         async def guarded_async_render() -> Any:
             restore()
             try:
-                with self.guarding(is_async=True), self.parts.collecting():
+                with self.guarding(is_async=True), self.parts:
                     return await render()
             except Exception as error:  # noqa: BLE001 - it is raised again unless there is an old page
                 return self.old_page(error)
@@ -270,7 +330,11 @@ class Visit:
     def store(self, response: Any) -> None:
         verdict, used = self.verdict, self.inputs.used()
         bequeath(self.renders.engine.scoped(self.parts.own))
+        undo_revalidation(response)
+        has_lifetime = response.has_header("Expires") or "max-age" in response.get("Cache-Control", "").lower()
         verdict.process_response(self.request, response)
+        if verdict.ttl > 0 and not has_lifetime and (self.parts.own or self.parts.inherited):
+            require_revalidation(response)
         is_public = "public" in response.get("Cache-Control", "").lower()
         # Caches downstream know only whole headers, and on a hit the session's middleware adds nothing.
         if headers := [header_of(it) for it in used if it.startswith(("HTTP_", "cookie:", "session"))]:
@@ -279,17 +343,28 @@ class Visit:
         if not is_public and (is_hidden or self.inputs.user != NOBODY or len(headers) < len(used)):
             patch_cache_control(response, private=True)
         if verdict.ttl > 0 and not is_hidden and (stamp := self.stamp()):
-            names = list(dict.fromkeys([*verdict.headers, *used, *([] if is_public else [AUTHORIZATION, USER]), STAMPED + stamp]))
+            names = list(
+                dict.fromkeys([*verdict.headers, *used, *([] if is_public else [AUTHORIZATION, USER]), STAMPED + stamp])
+            )
             page = (names, variant(self.inputs, names), time.time(), response)
             finish(self.renders.write(self.name, self.entry, page, verdict.ttl, self.stale, self.parts))
             finish(self.renders.put_signposts(self.path, verdict.ttl + self.stale))
         else:
-            finish(self.renders.decline(self.name, self.entry, response.status_code in (301, 404, 410), response.status_code >= 500))
+            finish(
+                self.renders.decline(
+                    self.name, self.entry, response.status_code in (301, 404, 410), response.status_code >= 500
+                )
+            )
         self.has_ended = True
 
 
 def cache_page(
-    timeout: float | None, *, cache: str | None = None, key_prefix: str | None = None, tags: Tags = (), stale: float = 0,
+    timeout: float | None,
+    *,
+    cache: str | None = None,
+    key_prefix: str | None = None,
+    tags: Tags = (),
+    stale: float = 0,
 ) -> Callable[[View], View]:
     """`tags` are format strings for the view's arguments, or a function that takes the request and those arguments.
 

@@ -24,7 +24,9 @@ class Refreshes:
             return entries
         # A reply may have been on its way when the pause began.
         unused = {name: it for name, it in due.items() if self.store.is_resting(name)}
-        wanted = {name: it for name, it in due.items() if name not in unused} if self.settings.background_refresh else {}
+        wanted = (
+            {name: it for name, it in due.items() if name not in unused} if self.settings.background_refresh else {}
+        )
         if wanted and not self.start(wanted, keys, call):
             self.store.warn_once(CROWDED, self.settings.max_refreshes)
             self.store.rest(wanted)
@@ -37,7 +39,7 @@ class Refreshes:
         with engine.lock:
             if len(self.running) >= self.settings.max_refreshes or engine.is_closed:
                 return False
-            load = context.run(Load, engine, call, keys, entries, {name: engine.crowd(name) for name in entries}, False)
+            load = context.run(Load, engine, call, keys, entries, {name: engine.crowd(name) for name in entries})
             load.is_background, load.shares_error = True, False
             self.running.add(load)
         engine.runtime.spawn(self.run(load), context)
@@ -55,6 +57,6 @@ class Refreshes:
         """Waits for the running refreshes, and then cancels them. A thread cannot be cancelled, and goes on."""
         runtime, loads = self.engine.runtime, list(self.running)
         for load in loads:
-            await runtime.wait(load.done, deadline)
+            await runtime.wait(load.end_event(), deadline)
         for load in [it for it in loads if it.cancel()]:
-            await runtime.wait(load.done, now() + self.settings.timeout)
+            await runtime.wait(load.end_event(), now() + self.settings.timeout)

@@ -11,11 +11,14 @@ from dataclasses import replace
 from typing import Any
 
 from ._engine import Engine
-from ._lifetime import Times
+from ._lifetime import Terms
+from ._loading import TOO_LATE
 from ._miss import SLOW
+from ._options import CacheTimeout
 from ._parts import Parts
+from ._requests import POLL
 from ._runtime import now
-from ._store import POLL, Entry, millis
+from ._store import Entry, millis
 
 MARKER_LIFE = 120
 CLAIMS_MAX = 1000
@@ -26,7 +29,8 @@ class Renders:
     def __init__(self, engine: Engine) -> None:
         self.engine, self.store = engine, engine.store
         self.max_wait = engine.settings.max_wait
-        self.claims: dict[tuple[str, bytes | None], float] = {}
+        # For each lease: when this process may start its next render beside it, and how many it has started.
+        self.claims: dict[tuple[str, bytes | None], tuple[float, int]] = {}
 
     async def read(self, name: str, has_tags: bool, began: float) -> Entry:
         """Returns an entry with a value and no token if the caller need not render."""
@@ -38,8 +42,11 @@ class Renders:
             if now() >= share_at:
                 self.store.warn_once(SLOW, self.max_wait)
             gives_up = len(leases) > 1 or now() >= share_at
-            if len(leases) > 2 or now() >= share_at + self.max_wait or gives_up and self.claim(name, entry):
+            # Pages reach other requests only through the server, so waiting is in vain while each render is invalidated.
+            if len(leases) > 2 or gives_up and self.claim(name, entry):
                 break
+            if now() >= began + self.engine.settings.timeout:
+                raise CacheTimeout(TOO_LATE)
             if not has_waited:
                 has_waited = True
                 self.store.count("waits")
@@ -62,16 +69,19 @@ class Renders:
 
     async def put_signposts(self, path: dict[str, list[str]], seconds: float) -> None:
         """A lost signpost costs only a wait or a render."""
-        await self.store.send([("SET", name + SIGNPOST, json.dumps(names), "PX", millis(seconds)) for name, names in path.items()])
+        await self.store.send(
+            [("SET", name + SIGNPOST, json.dumps(names), "PX", millis(seconds)) for name, names in path.items()]
+        )
 
     def claim(self, name: str, entry: Entry) -> bool:
-        """Lets one caller of this process per `max_wait` render beside the holder of a lease."""
+        """Lets one caller of this process render beside the holder of a lease, and the next one after twice the pause."""
         with self.engine.lock:
-            if now() < self.claims.get((name, entry.lease), -math.inf):
+            next_at, started = self.claims.get((name, entry.lease), (-math.inf, 0))
+            if now() < next_at:
                 return False
             if len(self.claims) >= CLAIMS_MAX:
                 self.claims.clear()
-            self.claims[name, entry.lease] = now() + self.max_wait
+            self.claims[name, entry.lease] = now() + self.engine.settings.pause_after(started + 1), started + 1
             return True
 
     async def write(self, name: str, entry: Entry, value: Any, ttl: float, stale: float, parts: Parts) -> None:
@@ -79,7 +89,9 @@ class Renders:
         if not self.store.accepts_tags(scoped):
             await self.decline(name, entry)
         elif entry.token or entry.state == "miss":
-            await self.store.write({name: replace(entry, data=self.store.encode(value))}, {name: Times(ttl, stale)}, scoped)
+            await self.store.write(
+                {name: replace(entry, data=self.store.encode(value))}, {name: Terms(ttl, stale, tuple(scoped))}
+            )
 
     async def decline(self, name: str, entry: Entry, is_gone: bool = False, has_failed: bool = False) -> None:
         """Ends a render that stores no page. A stale page stays in service, unless it `is_gone`."""
@@ -88,4 +100,4 @@ class Renders:
                 self.store.rest([name])
             await self.store.release({name: entry})
         elif entry.token and (entry.value or entry.state != "hit"):
-            await self.store.write({name: replace(entry, data=None)}, {name: Times(0.001, MARKER_LIFE)}, ())
+            await self.store.write({name: replace(entry, data=None)}, {name: Terms(0.001, MARKER_LIFE, ())})

@@ -11,6 +11,7 @@ import asyncio
 import functools
 import inspect
 import logging
+import os
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
@@ -20,13 +21,24 @@ from typing import Any, TypeVar
 
 from ._bounded import bounded, disconnect_copies
 from ._options import Settings
+from ._timers import Timer, Timers
 
 T = TypeVar("T")
 Work = Coroutine[Any, Any, T]
+Alternative = Callable[[], Work[T | None]]
+ALTERNATIVE_POLL = 0.1
+DEADLINE_STEPS = 4
 Command = tuple[str | bytes | int, ...]
 # Deadlines and the order of events need a clock that runs, also in a test that has frozen those of `time`.
-now = functools.partial(time.clock_gettime, time.CLOCK_MONOTONIC) if hasattr(time, "CLOCK_MONOTONIC") else functools.partial(time.perf_counter)
+now = (
+    functools.partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+    if hasattr(time, "CLOCK_MONOTONIC")
+    else functools.partial(time.perf_counter)
+)
 log = logging.getLogger("larder_cache")
+timers = Timers(now)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=timers.reset)
 
 
 def finish(work: Work[T]) -> T:
@@ -54,7 +66,9 @@ class Threads:
     def client_for(self, patience: float | None) -> Any:
         """A patient request is repeated once, because after a failover a cluster's client needs one failure to learn the new primary."""
         if patience not in self.clients:
-            self.clients[patience] = bounded(self.client, patience or self.request_timeout, cluster_retries=int(bool(patience)))
+            self.clients[patience] = bounded(
+                self.client, patience or self.request_timeout, cluster_retries=int(bool(patience))
+            )
         return self.clients[patience]
 
     def disconnect(self) -> None:
@@ -68,7 +82,7 @@ class Threads:
         return threading.Semaphore(permits)
 
     async def send(self, commands: Sequence[Command], patience: float | None) -> Any:
-        client = self.client_for(patience)
+        client = self.clients.get(patience) or self.client_for(patience)
         if len(commands) > 1:
             return pipeline(client, commands)
         return [client.execute_command(*commands[0], NEVER_DECODE=True)]
@@ -101,9 +115,14 @@ class Threads:
         return bool(semaphore.acquire(blocking=False))
 
     def spawn(self, work: Work[None], context: Context | None = None) -> None:
-        threading.Thread(target=lambda: context.run(finish, work) if context else finish(work), name="larder-cache", daemon=True).start()
+        threading.Thread(
+            target=lambda: context.run(finish, work) if context else finish(work), name="larder-cache", daemon=True
+        ).start()
 
-    async def within(self, work: Work[T], deadline: float) -> T | None:
+    def spawn_later(self, seconds: float, work: Callable[[], Work[None]]) -> Timer:
+        return timers.start(seconds, lambda: self.spawn(work()))
+
+    async def within(self, work: Work[T], deadline: float, alternative: Alternative[T] | None) -> T | None:
         """Runs to the end on this thread, because a loader may use the thread's database connection."""
         return await work
 
@@ -112,13 +131,30 @@ class Threads:
 
 
 class Deadline:
-    """Like `asyncio.timeout`, but it repeats its cancellation. On Python 3.11, redis-py can swallow one while it sends."""
+    """Like `asyncio.timeout`, but it repeats its cancellation. On Python 3.11, redis-py can swallow one while it sends.
+
+    Its time passes in several steps. A stall of the event loop uses up only one, so the replies that have arrived are still read.
+    """
+
+    # When a step last ended much too late.
+    stalled_at = 0.0
 
     def __init__(self, seconds: float) -> None:
         task = asyncio.current_task()
         assert task
         self.task, self.others, self.own = task, task.cancelling(), 0
-        self.timer = task.get_loop().call_later(seconds, self.cancel)
+        self.step = seconds / DEADLINE_STEPS
+        self.timer = task.get_loop().call_later(self.step, self.tick, DEADLINE_STEPS - 1)
+
+    def tick(self, steps_left: int) -> None:
+        loop = self.task.get_loop()
+        due = self.timer.when() if hasattr(self.timer, "when") else loop.time()
+        if loop.time() > due + self.step:
+            Deadline.stalled_at = now()
+        if steps_left:
+            self.timer = loop.call_later(self.step, self.tick, steps_left - 1)
+        else:
+            self.cancel()
 
     def cancel(self) -> None:
         self.own += 1
@@ -192,13 +228,22 @@ class Tasks:
         task.add_done_callback(self.tasks.discard)
         return task
 
-    async def within(self, work: Work[T], deadline: float) -> T | None:
-        """Returns None at the deadline. The work outlives that and a cancellation, because others may wait for it."""
+    def spawn_later(self, seconds: float, work: Callable[[], Work[None]]) -> asyncio.TimerHandle:
+        return asyncio.get_running_loop().call_later(seconds, lambda: self.spawn(work()))
+
+    async def within(self, work: Work[T], deadline: float, alternative: Alternative[T] | None) -> T | None:
+        """Returns None at the deadline, or an earlier result of the alternative. The work outlives that and a cancellation, because others may wait for it."""
         task = self.spawn(work)
         # The error of an abandoned load is counted, and asyncio need not log it as lost.
         task.add_done_callback(lambda _: task.cancelled() or task.exception())
-        await asyncio.wait([task], timeout=max(0, deadline - now()))
-        return task.result() if task.done() else None
+        while True:
+            left = max(0, deadline - now())
+            await asyncio.wait([task], timeout=min(left, ALTERNATIVE_POLL) if alternative else left)
+            found = await alternative() if alternative and not task.done() else None
+            if task.done():
+                return task.result()
+            if found or now() >= deadline:
+                return found
 
     def canceller(self) -> Callable[[float], asyncio.TimerHandle]:
         """Returns a function that cancels the current task after some seconds."""

@@ -3,49 +3,63 @@
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
+from itertools import chain
 from typing import Any, Literal
 
-from ._backlog import backlog_of
-from ._connections import ask_patiently, is_in_memory, library_of
-from ._lifetime import Lifetime, Times
+from ._codecs import TypedJson
+from ._connections import ask_patiently, is_in_memory
+from ._lifetime import Lifetime, Terms
 from ._options import CacheError, Settings, TagsUnsupported
 from ._orphans import Orphan, Orphans
 from ._parts import builders
+from ._requests import Requests, is_unknown, says
 from ._runtime import Command, Tasks, Threads, log, now
 
 COUNTERS = (
-    "hits", "stale_hits", "outage_hits", "misses", "loads", "load_errors", "load_seconds", "waits", "fallbacks", "refused_stores", "failed_invalidations",
+    "hits",
+    "stale_hits",
+    "outage_hits",
+    "misses",
+    "loads",
+    "load_errors",
+    "load_seconds",
+    "waits",
+    "fallbacks",
+    "refused_stores",
+    "failed_invalidations",
 )
 # The keys of a write-behind queue contain this, and no pattern deletes them.
 QUEUE_MARK = "\0writes{"
 ENTRY_MAGIC = b"L\x01"
 PLAIN_ABSENT = b"\0absent"
-POLL = 0.02
-FAILURES_BEFORE_PAUSE = 3
-PAUSE = 1
 PROBE_INTERVAL = 5
 WARNING_INTERVAL = 10
 TAGS_MAX = 1024
 SERVER_LEASE = 10
 RESTS_MAX = 10_000
-# A token of this length has no position in the server's log of tags, so it cannot store any.
-UNTAGGED_TOKEN = 16
+# One command with more keys would hold the server up for other clients.
+BATCH_MAX = 250
+# After a refused batch, each key gets a command of its own for this long.
+UNBATCHED = 60
 # After a value of this size, a cache asks for compressed values, which another process may have stored.
 LARGE = 16 << 10
 LZ4_EXPANSION_MAX = 256
 HAS_LZ4 = find_spec("lz4") is not None
 DETAILS = ("DETAILS", "LZ4" if HAS_LZ4 else "PLAIN")
-NO_INHERITANCE = "The server is older than 0.8, so an outer value inherits only the tags that its parts' calls name."
+NO_LEASE = ("LEASE", 0)
 # CACHE.SET has no option for this. Byte 3 of an entry tells the server and the Rust client that its value is an LZ4 block.
 SET_COMPRESSED = """
 local stored = redis.call('CACHE.SET', KEYS[1], unpack(ARGV))
 if stored == 1 then redis.call('SETRANGE', KEYS[1], 3, string.char(0x32)) end
 return stored"""
 SHARED = "cannot be merged between regions"
-OTHER_FORMAT = ("not a cache entry", "larder-client", "entry is damaged", "tags are off")
-NO_TAGS = "tags need Larder on every node, and before release 0.8 its option 'cache-tags yes'"
+OTHER_FORMAT = ("not a cache entry", "larder-client", "entry is damaged")
+NO_TAGS = "tags need Larder on every node"
+# Gives the tags of a key with their scopes, or None if they are unknown.
+TagsOf = Callable[[str], tuple[str, ...] | None]
 # What has become of a loaded value. The server refuses it if its lease has ended.
 Outcome = Literal["stored", "refused", "failed"]
 
@@ -107,42 +121,33 @@ def scoped_tags(scope: str, tags: Iterable[str]) -> list[str]:
     return names
 
 
-def says(reply: object, *phrases: str) -> bool:
-    return isinstance(reply, Exception) and any(phrase in str(reply) for phrase in phrases)
-
-
-def is_unknown(reply: object) -> bool:
-    return says(reply, "unknown command", "unsupported command", "command doesn't exist", "command called from script")
+def lacks_details(reply: Any) -> bool:
+    """Only the details tell whether the record of an absent value is stale. With a token, it counts as stale."""
+    return type(reply) is list and reply[0] == b"absent" and not reply[2]
 
 
 def refuse_shared(error: Exception) -> None:
     if says(error, SHARED):
-        raise CacheError(f"the key has a shared prefix, and a cache in several regions needs an invalidate prefix: {error}") from error
+        raise CacheError(
+            f"the key has a shared prefix, and a cache in several regions needs an invalidate prefix: {error}"
+        ) from error
 
 
-class Store:
+class Store(Requests):
     def __init__(self, runtime: Threads | Tasks, settings: Settings) -> None:
-        self.runtime = runtime
-        self.settings = settings
+        super().__init__(runtime, settings)
         self.lease: Command = () if settings.lease == SERVER_LEASE else ("LEASE", millis(settings.lease))
-        self.failures = 0
-        # The cache rides out an outage, and no read asks the server.
-        self.is_out = False
-        self.paused_until = self.plain_until = self.untagged_until = self.quiet_until = -math.inf
+        self.plain_until = self.quiet_until = -math.inf
+        # A cluster's node takes only the keys of one slot in a command.
+        self.unbatched_until = math.inf if self.is_cluster or is_in_memory(runtime.client) else -math.inf
         self.compress_above = None if is_in_memory(runtime.client) else settings.compress_above
         # The details cost a hit a tenth more, so a cache asks for them only once it has a use for them.
         self.keeps_copies = bool(settings.local_ttl or settings.outage_ttl)
         self.wants_details = self.compress_above is not None or self.keeps_copies
-        self.backlog = backlog_of(runtime.client)
         # Until these times, a key whose refresh has failed is not refreshed again.
         self.rests: dict[str, float] = {}
         self.counts: dict[str, float] = dict.fromkeys(COUNTERS, 0)
         self.warned: set[str] = set()
-        library = library_of(runtime.client).title()
-        self.exceptions: Any = import_module(f"{library.lower()}.exceptions")
-        self.errors: tuple[type[Exception], ...] = (
-            getattr(self.exceptions, f"{library}Error"), getattr(self.exceptions, f"{library}ClusterException"), OSError,
-        )
         self.orphans = Orphans(runtime, settings.lease, self.errors)
 
     def count(self, counter: str) -> None:
@@ -158,40 +163,6 @@ class Store:
         if entry.is_stale:
             self.count("stale_hits")
 
-    def is_forbidden(self, error: Exception) -> bool:
-        return isinstance(error, (self.exceptions.NoPermissionError, self.exceptions.AuthenticationError))
-
-    def is_known_down(self) -> bool:
-        """Whether a request would only wait for its timeout. A repetition or a probe will find out when that changes."""
-        if self.is_out or self.backlog.is_cut_off and self.backlog.groups:
-            return True
-        return self.failures >= FAILURES_BEFORE_PAUSE and now() < self.paused_until
-
-    def is_pool_full(self, error: Exception) -> bool:
-        return isinstance(error, self.exceptions.MaxConnectionsError) or says(error, "Too many connections")
-
-    def is_outage(self, error: Exception) -> bool:
-        return not isinstance(error, (self.exceptions.ResponseError, self.exceptions.AuthenticationError)) and not is_unknown(error)
-
-    async def send(self, commands: Sequence[Command], patience: float | None = None) -> list[Any]:
-        """Returns a reply or an error for each command."""
-        began = now()
-        while commands:
-            try:
-                replies: list[Any] = await self.runtime.send(commands, patience)
-            except self.errors as error:
-                if self.is_pool_full(error) and now() < began + self.settings.deletion_timeout:
-                    await self.runtime.sleep(POLL)
-                    continue
-                self.backlog.is_cut_off = self.is_outage(error)
-                if self.is_outage(error):
-                    self.failures += 1
-                    self.paused_until = now() + PAUSE
-                return [error] * len(commands)
-            self.failures, self.backlog.is_cut_off = 0, False
-            return replies
-        return []
-
     def warn(self, what: str, error: Exception) -> None:
         if now() >= self.quiet_until:
             self.quiet_until = now() + WARNING_INTERVAL
@@ -202,15 +173,6 @@ class Store:
             self.warned.add(message)
             log.warning(message, *arguments)
 
-    def is_paused(self) -> bool:
-        """After several failures in a row, only one read per pause tries the server."""
-        if self.failures < FAILURES_BEFORE_PAUSE:
-            return False
-        if now() < self.paused_until:
-            return True
-        self.paused_until = now() + PAUSE
-        return False
-
     def rest(self, names: Iterable[str]) -> None:
         if len(self.rests) >= RESTS_MAX:
             running = {name: end for name, end in self.rests.copy().items() if end > now()}
@@ -219,7 +181,7 @@ class Store:
 
     def end_pauses(self, names: Iterable[str]) -> None:
         """Lets the next read ask the server, and refresh these keys, whatever has failed before."""
-        self.failures = 0
+        self.breaker.streaks.clear()
         for name in names:
             self.rests.pop(name, None)
 
@@ -228,7 +190,7 @@ class Store:
 
     def is_outdated(self, name: str) -> bool:
         """Whether the entry may be one whose invalidation has failed."""
-        return self.backlog.covers(name, self.settings.tag_scope)
+        return self.backlog.covers(name)
 
     def hides(self, name: str) -> bool:
         """Whether this thread's transaction has invalidated the entry."""
@@ -239,106 +201,173 @@ class Store:
             return True
         if not self.backlog.groups or not self.is_outdated(name):
             return False
+        self.warn_of_bypass()
+        return True
+
+    def warn_of_bypass(self) -> None:
         self.backlog.attend(self)
         self.warn("Reads go to the loader", CacheError("an invalidation has failed, and is being repeated"))
-        return True
 
     def fall_back(self) -> None:
         """The server is probed again later, because the application may be moved while it runs."""
         self.plain_until = now() + PROBE_INTERVAL
-        self.warn_once("The server lacks CACHE.GET. Using GET and SET, without protection from stampedes and stale values.")
+        self.warn_once(
+            "The server lacks CACHE.GET. Using GET and SET, without protection from stampedes and stale values."
+        )
 
     def read_options(self, shares: bool) -> Command:
         return (*self.lease, "SHARE", 0) if shares else self.lease
 
-    async def ask_entries(self, commands: list[Command], shares: bool = False) -> list[Any]:
-        """Sends CACHE.GET. The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process."""
-        wants_tags = shares or builders() or self.keeps_copies or self.backlog.groups
-        if wants_tags and now() >= self.untagged_until:
-            replies = await self.send([(*it, *DETAILS, "WITHTAGS") for it in commands])
-            if again := [at for at, reply in enumerate(replies) if says(reply, "syntax error")]:
-                self.untagged_until = now() + PROBE_INTERVAL
-                if builders():
-                    self.warn_once(NO_INHERITANCE)
-        elif self.wants_details:
-            return await self.send([(*it, *DETAILS) for it in commands])
-        else:
-            replies = await self.send(commands)
-            # Only the details tell whether the record of an absent value is stale.
-            again = [at for at, reply in enumerate(replies) if type(reply) is list and reply[0] == b"absent" and not reply[2]]
-        if again:
+    async def send_batch(self, name: str, parts: list[Command], options: Command) -> list[Any] | None:
+        """Sends CACHE.MGET or CACHE.MSET, and returns a reply for each key's words. None means that each key needs a command of its own."""
+        if len(parts) < 2 or now() < self.unbatched_until:
+            return None
+        pages = [parts[at : at + BATCH_MAX] for at in range(0, len(parts), BATCH_MAX)]
+        replies = await self.send([(name, len(page), *chain.from_iterable(page), *options) for page in pages])
+        if not (error := next((it for it in replies if isinstance(it, Exception)), None)):
+            return list(chain.from_iterable(replies))
+        if self.is_outage(error):
+            return [error] * len(parts)
+        # The server or the user may lack the command. Or one shard has failed it, while the others have taken their leases.
+        self.unbatched_until = now() + UNBATCHED
+        if not self.is_forbidden(error):
+            self.repeated_at = now()
+        return None
+
+    async def ask_entries(self, names: Sequence[str], options: Command, shares: bool = False) -> list[Any]:
+        """Returns the replies of CACHE.GET, or in a batch only the value of a plain hit.
+
+        The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process.
+        """
+        has_details = True
+        if shares or self.keeps_copies or self.backlog.groups or builders():
+            options = (*options, *DETAILS, "WITHTAGS")
+        elif has_details := self.wants_details:
+            options = (*options, *DETAILS)
+        replies = await self.send_batch("CACHE.MGET", [(it,) for it in names], options) if len(names) > 1 else None
+        replies = replies or await self.send([("CACHE.GET", name, *options) for name in names])
+        if not has_details and (again := [at for at, it in enumerate(replies) if lacks_details(it)]):
             self.wants_details = True
-            for at, reply in zip(again, await self.send([(*commands[at], *DETAILS) for at in again])):
+            for at, reply in zip(again, await self.ask_entries([names[at] for at in again], options)):
                 replies[at] = reply
         return replies
 
-    async def read(self, names: Sequence[str], has_tags: bool, shares: bool = False, takes_stale: bool = True) -> list[Entry]:
+    async def read_one(self, name: str, has_tags: bool, takes_stale: bool) -> Entry:
+        """Does what `read` does. A usual hit takes few steps here, because each costs it a percent."""
+        backlog, sent = self.backlog, now()
+        is_troubled = backlog.groups or backlog.hidden or self.breaker.streaks or self.is_out or name in self.rests
+        if not (is_troubled or self.wants_details or sent < self.plain_until or builders()):
+            try:
+                [reply] = await self.send([("CACHE.GET", name, *self.lease)])
+                if type(reply) is list and reply[0] == b"hit":
+                    return self.hit(sent, reply[1], reply[2], b"hit") or await self.discard(name)
+                if not lacks_details(reply):
+                    entry = await self.entry_of(name, reply, has_tags, sent)
+                    return entry.without_value(False) if entry.is_stale and not takes_stale else entry
+            except BaseException as error:
+                self.abandon([name], sent, error)
+                raise
+            self.wants_details = True
+        return (await self.read([name], has_tags, False, takes_stale))[0]
+
+    async def read(
+        self, names: Sequence[str], has_tags: bool, shares: bool = False, takes_stale: bool = True
+    ) -> list[Entry]:
         """With `shares`, an entry also describes another caller's lease."""
-        if not self.backlog.groups and not self.backlog.hidden:
+        if not (self.backlog.groups or self.backlog.hidden or self.breaker.streaks or self.is_out):
             entries = await self.read_server(names, has_tags, shares)
         else:
             wanted = [name for name in names if not self.bypasses(name)]
+            # A batch is one try of each shard.
+            shards = {name: self.shard_of(name) for name in wanted}
+            paused = {it for it in set(shards.values()) if self.is_out or self.breaker.is_paused(it)}
+            wanted = [name for name in wanted if shards[name] not in paused]
             found = dict(zip(wanted, await self.read_server(wanted, has_tags, shares))) if wanted else {}
             outdated = {name: it for name, it in found.items() if self.backlog.has_any_tag(it.tags or ())}
             await self.release(outdated)
-            entries = [found[name] if name in found and name not in outdated else Entry("down") for name in names]
+            if outdated:
+                self.warn_of_bypass()
+            found |= {name: Entry("down", tags=it.tags) for name, it in outdated.items()}
+            entries = [found.get(name) or Entry("down") for name in names]
         for at, entry in enumerate(entries):
             if entry.is_stale and not takes_stale:
                 entries[at] = entry.without_value(shares)
         return entries
 
     async def read_server(self, names: Sequence[str], has_tags: bool, shares: bool) -> list[Entry]:
-        if self.is_out or self.failures and self.is_paused():
-            return [Entry("down") for _ in names]
         sent = now()
         if sent < self.plain_until and not has_tags:
             return await self.read_plain(names)
         entries, options = [], self.read_options(True) if shares else self.lease
         # Taking a lease only to release it would turn each read of a resting key into two writes.
         resting = set(filter(self.is_resting, names)) if self.rests and not shares else ()
-        commands: list[Command] = [("CACHE.GET", name, *(("LEASE", 0) if name in resting else options)) for name in names]
         try:
-            for name, reply in zip(names, await self.ask_entries(commands, shares)):
-                if isinstance(reply, Exception):
-                    entries.append(await self.recover(name, reply, has_tags, sent))
+            if resting:
+                others = [it for it in names if it not in resting]
+                found = dict(zip(others, await self.ask_entries(others, options)))
+                found.update(zip(resting, await self.ask_entries(list(resting), NO_LEASE)))
+                replies = [found[it] for it in names]
+            else:
+                replies = await self.ask_entries(names, options, shares)
+            for name, reply in zip(names, replies):
+                if type(reply) is bytes:
+                    entries.append(self.hit(sent, reply, None, b"hit") or await self.discard(name))
                     continue
-                if reply[0] in (b"miss", b"busy"):
-                    # After "busy", the caller asks again, and can then get the lease.
-                    entry = Entry("busy" if name in resting else reply[0].decode(), sent, token=reply[2])
-                else:
-                    entry = self.hit(sent, reply[1], reply[2], reply[0]) or await self.discard(name)
-                entries.append(entry.with_lease(*reply[3:]) if shares and len(reply) > 3 else entry)
+                entry = await self.entry_of(name, reply, has_tags, sent)
+                # After "busy", the caller asks again, and can then get the lease.
+                entries.append(Entry("busy", sent) if name in resting and entry.state == "miss" else entry)
         except BaseException as error:
-            # A refused read of a single key has taken no lease.
-            if len(names) > 1 or not isinstance(error, CacheError):
-                for name in names:
-                    self.orphans.add(Orphan(name, None, sent))
+            self.abandon(names, sent, error)
             raise
         return entries
 
+    async def entry_of(self, name: str, reply: Any, has_tags: bool, sent: float) -> Entry:
+        """Takes a reply of CACHE.GET."""
+        if isinstance(reply, Exception):
+            return await self.recover(name, reply, has_tags, sent)
+        state, value, token, *lease = reply
+        if state == b"miss":
+            return Entry("miss", sent, None, token)
+        if state != b"busy":
+            entry = self.hit(sent, value, token, state) or await self.discard(name)
+        else:
+            entry = Entry("busy", sent, None, token)
+            if self.repeated_at > sent:
+                self.orphans.add(Orphan(name, None, sent))
+        return entry.with_lease(*lease) if lease else entry
+
+    def abandon(self, names: Sequence[str], sent: float, error: BaseException) -> None:
+        """Has the leases of an interrupted read released. A refused read of a single key has taken none."""
+        if len(names) > 1 or not isinstance(error, CacheError):
+            for name in names:
+                self.orphans.add(Orphan(name, None, sent))
+
     async def peek(self, name: str) -> Entry:
         """Reads without taking a lease."""
-        if self.is_out or self.bypasses(name) or self.failures and self.is_paused():
+        if self.bypasses(name) or self.is_paused(name):
             return Entry("down")
         sent = now()
         if sent < self.plain_until:
             return (await self.read_plain([name]))[0]
-        [reply] = await self.ask_entries([("CACHE.GET", name, "LEASE", 0)])
+        [reply] = await self.ask_entries([name], NO_LEASE)
         if is_unknown(reply):
             self.fall_back()
             return (await self.read_plain([name]))[0]
         if isinstance(reply, Exception):
             return Entry("miss", sent) if says(reply, *OTHER_FORMAT) else self.failed(reply)
         entry = reply[0] != b"miss" and self.hit(sent, reply[1], None, reply[0]) or Entry("miss", sent)
-        return Entry("down") if entry.tags and self.backlog.has_any_tag(entry.tags) else entry
+        if entry.tags and self.backlog.has_any_tag(entry.tags):
+            self.warn_of_bypass()
+            return Entry("down", tags=entry.tags)
+        return entry
 
     async def force(self, name: str, has_tags: bool) -> Entry | None:
-        """Takes the lease even of a fresh entry. Returns None if the server cannot do that, or the entry is unreadable."""
+        """Takes the lease even of a fresh entry. Returns None if the entry is unreadable."""
         if self.is_out or self.bypasses(name):
             return Entry("down")
         sent = now()
         [reply] = await self.send([("CACHE.GET", name, *self.lease, "FORCE", *DETAILS)])
-        if says(reply, "syntax error", *OTHER_FORMAT):
+        if says(reply, *OTHER_FORMAT):
             return None
         if isinstance(reply, Exception):
             entry = await self.recover(name, reply, has_tags, sent)
@@ -351,14 +380,17 @@ class Store:
     async def reserve(self, name: str) -> bytes | None:
         [reply] = await self.send([("CACHE.RESERVE", name, millis(self.settings.lease))])
         if is_unknown(reply):
-            self.warn_once("The server lacks CACHE.RESERVE, which needs Larder 0.8. A write-through only invalidates its key.")
+            self.warn_once("The server lacks CACHE.RESERVE. A write-through only invalidates its key.")
         elif isinstance(reply, Exception):
             refuse_shared(reply)
         return None if isinstance(reply, Exception) else bytes(reply)
 
     async def read_plain(self, names: Sequence[str]) -> list[Entry]:
         sent = now()
-        return [self.failed(it) if isinstance(it, Exception) else self.plain_entry(sent, it) for it in await self.send([("GET", name) for name in names])]
+        return [
+            self.failed(it) if isinstance(it, Exception) else self.plain_entry(sent, it)
+            for it in await self.send([("GET", name) for name in names])
+        ]
 
     def plain_entry(self, sent: float, reply: bytes | None) -> Entry:
         if reply is None or reply.startswith(ENTRY_MAGIC):
@@ -371,11 +403,16 @@ class Store:
     def decode(self, data: bytes | None) -> Any:
         return None if data is None else self.settings.codec.loads(data)
 
+    def decode_queued(self, data: bytes | None) -> Any:
+        """An entry of a class that has changed is loaded again, but a queue has the only copy of its writes."""
+        codec = self.settings.codec
+        return None if data is None else (codec.adapting() if isinstance(codec, TypedJson) else codec).loads(data)
+
     def hit(self, sent: float, data: Any, token: bytes | None, state: bytes | None = None) -> Entry | None:
         """`data` and `state` are parts of a reply of CACHE.GET. A plain value has no state."""
         try:
             entry = Entry("hit", sent, data, token, None, state is not None and state != b"hit")
-            if state is None or sent < self.untagged_until:
+            if state is None:
                 entry.tags = ()
             if type(data) is list:
                 entry.data = decompress(data[2]) if data[1] == b"lz4" else data[2]
@@ -415,12 +452,15 @@ class Store:
         if isinstance(error, self.exceptions.OutOfMemoryError):
             self.warn("The cache is full, so loaded values are not stored", error)
             return Entry("down", is_full=True)
+        if self.is_pool_full(error):
+            self.warn("The client has no free connection, so reads go to the loader", error)
+            return Entry("down", is_full=True)
         self.warn("The cache is unavailable, so reads go to the loader", error)
         return Entry("down")
 
     def tags_to_store(self, own: Sequence[str], inherited: Iterable[str], entries: Iterable[Entry]) -> list[str]:
         """A server without tags cannot have stored the tagged parts, so those lie elsewhere and are out of reach."""
-        has_tags = any(len(entry.token or b"") > UNTAGGED_TOKEN for entry in entries)
+        has_tags = any(entry.token for entry in entries)
         return list(dict.fromkeys([*own, *inherited])) if has_tags else list(own)
 
     def accepts_tags(self, tags: Sequence[str]) -> bool:
@@ -429,46 +469,62 @@ class Store:
             self.count("refused_stores")
         return len(tags) <= TAGS_MAX
 
-    def write_command(self, name: str, entry: Entry, ttl: float, stale: float, tags: Sequence[str]) -> Command:
+    def write_command(self, name: str, entry: Entry, terms: Terms) -> Command:
         if not entry.token:
-            if tags:
+            if terms.tags:
                 raise TagsUnsupported(NO_TAGS)
-            return ("SET", name, PLAIN_ABSENT if entry.data is None else entry.data, "PX", millis(ttl))
-        return self.set_command(name, entry.data, ttl, stale, tags, ("TOKEN", entry.token))
+            return ("SET", name, PLAIN_ABSENT if entry.data is None else entry.data, "PX", millis(terms.ttl))
+        return self.set_command(name, entry.data, terms, ("TOKEN", entry.token))
 
-    def set_command(self, name: str, data: bytes | None, ttl: float, stale: float, tags: Sequence[str], token: Command) -> Command:
-        times = ("TTL", millis(ttl), "STALE", millis(stale), "JITTER", round(self.settings.jitter * 100))
-        absent = ("ABSENT",) if data is None else ()
-        tagged: Command = ("TAGS", len(tags), *tags) if tags else ()
-        if data and self.compress_above is not None and len(data) > self.compress_above:
+    def set_command(self, name: str, data: bytes | None, terms: Terms, token: Command) -> Command:
+        options = (*token, *self.store_options(terms, data is None))
+        if data and self.is_large(data):
             packed = import_module("lz4.block").compress(data)
             if len(packed) < 0.9 * len(data):
-                return ("EVAL", SET_COMPRESSED, 1, name, packed, *token, *times, *tagged)
-        return ("CACHE.SET", name, data or b"", *token, *times, *absent, *tagged)
+                return ("EVAL", SET_COMPRESSED, 1, name, packed, *options)
+        return ("CACHE.SET", name, data or b"", *options)
 
-    async def put(self, values: Mapping[str, Any], lifetime: Lifetime, tags: Sequence[str], condition: Command = ()) -> None:
+    def is_large(self, data: bytes | None) -> bool:
+        return self.compress_above is not None and len(data or b"") > self.compress_above
+
+    def store_options(self, terms: Terms, is_absent: bool) -> Command:
+        ttl, stale, tags = terms
+        options: Command = (b"TTL", millis(ttl), b"JITTER", round(self.settings.jitter * 100))
+        if stale:
+            options += ("STALE", millis(stale))
+        if is_absent:
+            options += ("ABSENT",)
+        return (*options, "TAGS", len(tags), *tags) if tags else options
+
+    async def put(
+        self, values: Mapping[str, Any], lifetime: Lifetime, tags_of: TagsOf, condition: Command = ()
+    ) -> None:
         """Stores values from their writer, which ends the lease of any running load. Where that fails, the old value is deleted."""
         stored, began = set[str](), {name: self.backlog.writes.begin(name) for name in values}
         try:
-            chosen = {name: (self.encode(value), *times) for name, value in values.items() if (times := lifetime.of(value))}
-            if chosen and self.accepts_tags(tags):
-                stored = await self.try_put(chosen, tags, condition)
+            chosen = {}
+            for name, value in values.items():
+                tags = tags_of(name)
+                if tags is not None and (terms := lifetime.of(value, tags)) and self.accepts_tags(tags):
+                    chosen[name] = self.encode(value), terms
+            stored = await self.try_put(chosen, condition)
         finally:
             for name, time in began.items():
                 self.backlog.writes.end(name, time, name in stored)
             await self.delete([name for name in values if name not in stored])
 
-    async def try_put(self, values: dict[str, tuple[bytes | None, float, float]], tags: Sequence[str], condition: Command) -> set[str]:
+    async def try_put(self, values: dict[str, tuple[bytes | None, Terms]], condition: Command) -> set[str]:
         """Returns the keys that have no older value any more. The server sees to that if it refuses a condition."""
-        commands = {name: self.set_command(name, *it, tags, condition) for name, it in values.items()}
+        commands = {name: self.set_command(name, *it, condition) for name, it in values.items()}
         replies = dict(zip(commands, await self.send(list(commands.values()))))
-        if refusal := next((it for it in replies.values() if tags and (is_unknown(it) or says(it, "tags are off", "syntax error"))), None):
-            raise TagsUnsupported(NO_TAGS) from refusal
         again = {name: commands[name] for name, reply in replies.items() if says(reply, *OTHER_FORMAT, "WRONGTYPE")}
         await self.delete(list(again))
         if any(map(is_unknown, replies.values())):
+            again = {
+                name: self.write_command(name, Entry("miss", data=data), terms)
+                for name, (data, terms) in values.items()
+            }
             self.fall_back()
-            again = {name: self.write_command(name, Entry("miss", data=data), ttl, stale, ()) for name, (data, ttl, stale) in values.items()}
         replies |= zip(again, await self.send(list(again.values())))
         for reply in replies.values():
             if isinstance(reply, Exception):
@@ -478,14 +534,16 @@ class Store:
                 self.count("refused_stores")
         return {name for name, reply in replies.items() if not isinstance(reply, Exception)}
 
-    async def write(self, entries: dict[str, Entry], times: Mapping[str, Times], tags: Sequence[str]) -> dict[str, Outcome]:
+    async def write(self, entries: dict[str, Entry], terms: Mapping[str, Terms]) -> dict[str, Outcome]:
         """Stores loaded values. An accepted token proves that the value was still valid when it was sent."""
-        commands = [self.write_command(name, entry, *times[name], tags) for name, entry in entries.items()]
         sent, unstored = now(), {}
+        replies = await self.write_batches(entries, terms) if len(entries) > 1 else {}
+        if singles := [name for name in entries if name not in replies]:
+            commands = [self.write_command(name, entries[name], terms[name]) for name in singles]
+            replies.update(zip(singles, await self.send(commands)))
         outcomes: dict[str, Outcome] = dict.fromkeys(entries, "stored")
-        for (name, entry), reply in zip(entries.items(), await self.send(commands)):
-            if tags and says(reply, "tags are off", "syntax error"):
-                raise TagsUnsupported(NO_TAGS) from reply
+        for name, entry in entries.items():
+            reply = replies[name]
             if isinstance(reply, Exception):
                 self.warn("A loaded value was not stored", reply)
                 unstored[name], outcomes[name] = entry, "failed"
@@ -494,8 +552,22 @@ class Store:
             elif entry.token:
                 self.count("refused_stores")
                 outcomes[name] = "refused"
-        await self.release(unstored)
+        if unstored:
+            await self.release(unstored)
         return outcomes
+
+    async def write_batches(self, entries: dict[str, Entry], terms: Mapping[str, Terms]) -> dict[str, Any]:
+        """Returns the replies for the keys that it has sent. Those of one command have the same options."""
+        groups: dict[tuple[Terms, bool], list[Command]] = {}
+        for name, entry in entries.items():
+            if entry.token and not self.is_large(entry.data):
+                groups.setdefault((terms[name], entry.data is None), []).append((name, entry.token, entry.data or b""))
+        replies: dict[Any, Any] = {}
+        # With a TTL or a tag for each value, one pipeline takes fewer round trips.
+        for (chosen, is_absent), parts in groups.items() if len(groups) <= 2 else ():
+            batch = await self.send_batch("CACHE.MSET", parts, self.store_options(chosen, is_absent))
+            replies.update(zip((it[0] for it in parts), batch or ()))
+        return replies
 
     async def decline(self, entries: dict[str, Entry]) -> None:
         """Ends loads whose values are not stored. An old value goes too, because the source has answered with another."""
@@ -512,21 +584,29 @@ class Store:
         """Extends the leases until the event `loaded` is set, or they have ended."""
         lease, end = self.settings.lease, now() + self.settings.max_load_time
         commands = [("CACHE.EXTEND", name, it.token, millis(lease)) for name, it in entries.items() if it.token]
-        if any(entry.lease for entry in entries.values()):
-            # The owner may have died, and its lease may be about to end.
-            await self.send(commands)
-        while not await self.runtime.wait(loaded, now() + lease / 3) and now() < end:
+        while not loaded.is_set() and now() < end:
             replies = await self.send(commands)
             if not any(replies):
                 return
             for reply in replies:
                 if isinstance(reply, Exception):
                     self.warn("A lease was not extended", reply)
+            await self.runtime.wait(loaded, now() + lease / 3)
 
-    async def delete(self, names: Sequence[str]) -> None:
-        for reply in await self.send([("DEL", name) for name in names], self.settings.deletion_timeout):
-            if isinstance(reply, Exception):
-                raise reply
+    async def delete(self, names: Sequence[str], began: float | None = None) -> int:
+        """Returns the number of deleted keys. `began` is the start of an attempt by other means."""
+        left, count = list(names), 0
+
+        async def attempt() -> int:
+            nonlocal left, count
+            replies = await self.send([("DEL", name) for name in left], self.settings.deletion_timeout)
+            count += sum(it for it in replies if not isinstance(it, Exception))
+            left = [name for name, reply in zip(left, replies) if isinstance(reply, Exception)]
+            if left:
+                raise next(it for it in replies if isinstance(it, Exception))
+            return count
+
+        return await self.insist(attempt, began)
 
     async def delete_tagged(self, scope: str, names: Sequence[str]) -> None:
         tags = scoped_tags(scope, names)
@@ -538,13 +618,16 @@ class Store:
                 raise TagsUnsupported(NO_TAGS)
 
     async def delete_matching(
-        self, pattern: str, socket_timeout: float = 0, spared: Callable[[], Collection[str]] = tuple, keeps_shared: bool = False, page: int | None = None,
+        self,
+        pattern: str,
+        socket_timeout: float = 0,
+        spared: Callable[[], Collection[str]] = tuple,
+        keeps_shared: bool = False,
+        page: int | None = None,
     ) -> int:
         """Returns the number of deleted keys. `page` is the COUNT of SCAN, if that is needed."""
         # A pass over all keys may take the whole `timeout`, which only a server that answers is given.
-        [reply] = await self.send([("EXISTS", pattern)], self.settings.deletion_timeout)
-        if isinstance(reply, Exception) and self.is_outage(reply):
-            raise reply
+        await self.insist(partial(self.require_answer, pattern))
         if not spared() and (count := await self.delete_on_server(pattern, socket_timeout, keeps_shared)) is not None:
             return count
         count, names = 0, []
@@ -555,6 +638,11 @@ class Store:
             if len(names) == 1000:
                 count, names = count + await self.delete_found(names, spared, keeps_shared), []
         return count + await self.delete_found(names, spared, keeps_shared)
+
+    async def require_answer(self, name: str) -> None:
+        [reply] = await self.send([("EXISTS", name)], self.settings.deletion_timeout)
+        if isinstance(reply, Exception) and self.is_outage(reply):
+            raise reply
 
     async def delete_on_server(self, pattern: str, socket_timeout: float, keeps_shared: bool) -> int | None:
         """Returns None if the keys must be found by SCAN."""
@@ -573,15 +661,14 @@ class Store:
 
     async def invalidate(self, *selection: str, socket_timeout: float = 0) -> int | None:
         """Returns the number of deleted keys, or None if the server lacks this kind of invalidation. A `socket_timeout` replaces that of the client."""
-        deadline = now() + self.settings.timeout
-        while True:
-            try:
-                if socket_timeout:
-                    return int(await ask_patiently(self.runtime.client, socket_timeout, "CACHE.INVALIDATE", *selection))
-                return int(await self.runtime.send_to_any(("CACHE.INVALIDATE", *selection), self.settings.timeout))
-            except self.errors as error:
-                if is_unknown(error) or says(error, "tags are off"):
-                    return None
-                if not self.is_pool_full(error) or now() >= deadline:
-                    raise
-            await self.runtime.sleep(POLL)
+        command = ("CACHE.INVALIDATE", *selection)
+        if socket_timeout:
+            attempt = partial(ask_patiently, self.runtime.client, socket_timeout, *command)
+        else:
+            attempt = partial(self.runtime.send_to_any, command, self.settings.timeout)
+        try:
+            return int(await self.insist(attempt))
+        except self.errors as error:
+            if is_unknown(error):
+                return None
+            raise
