@@ -3,9 +3,9 @@
 #![no_main]
 
 use larder_cluster::NodeId;
-use larder_http::history::{History, Sample};
+use larder_diagnostics::history::{History, Sample};
+use larder_diagnostics::timeline::{Sight, Timeline};
 use larder_http::query;
-use larder_http::timeline::{Sight, Timeline};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {

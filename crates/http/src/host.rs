@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use larder_admin::Value;
 use larder_cluster::NodeId;
+use larder_diagnostics::timeline::{Sight, Silence, Timeline, Topology};
 use larder_net::TlsConfig;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use crate::metrics::Sample;
-use crate::timeline::{Sight, Silence, Timeline, Topology};
 
 /// The server. These methods run on the thread that answers probes, so none of them may wait for a worker.
 pub trait Host: Send + Sync + 'static {

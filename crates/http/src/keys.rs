@@ -16,6 +16,7 @@ use larder_admin::replies::{items, text};
 use larder_admin::{Access, Address, Value};
 use larder_base::Slot;
 use larder_base::hash::KeyHasher;
+use larder_diagnostics::timeline::Topology;
 use serde::Serialize;
 
 use self::link::Link;
@@ -25,7 +26,6 @@ use crate::access::Admitted;
 use crate::host::{Host, Viewer};
 use crate::query;
 use crate::status::login_for_peers;
-use crate::timeline::Topology;
 
 /// A search returns once it has found so many keys, has sent so many SCANs, or has taken so long. The page can then ask for more.
 const KEYS_WANTED: usize = 50;

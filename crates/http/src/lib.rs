@@ -6,24 +6,15 @@
 //! The crate lies below `server`, so a change to the server does not compile the asynchronous code again.
 
 mod access;
-pub mod clients;
 pub mod headers;
-pub mod history;
 mod host;
 mod keys;
-mod lines;
 mod listening;
-pub mod masks;
 pub mod metrics;
 mod page;
 pub mod query;
 mod routes;
 mod status;
-pub mod timeline;
 
 pub use host::{Credentials, Duty, Host, Login, Policy, Proof, Viewer};
 pub use listening::start;
-pub use timeline::Topology;
-
-/// The name of the connections with which the status page asks the nodes.
-pub const CLIENT_NAME: &str = "larder-status-page";

@@ -9,6 +9,7 @@ use http_body_util::Full;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
+use larder_diagnostics::timeline::{Event, STANDSTILL_MS_MIN};
 use tokio::sync::Semaphore;
 
 use crate::access::{self, Admitted, Origin, Refusal};
@@ -16,7 +17,6 @@ use crate::headers::parse_host;
 use crate::host::{Duty, Host, Proof};
 use crate::keys::{Browser, Problem};
 use crate::status::{self, Pools};
-use crate::timeline::{Event, STANDSTILL_MS_MIN};
 use crate::{metrics, page};
 
 type Response = hyper::Response<Full<Bytes>>;

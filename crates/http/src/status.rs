@@ -14,6 +14,8 @@ use larder_admin::keys::printable;
 use larder_admin::misses::Misses;
 use larder_admin::{Access, Address, Pool, Survey, Value, replies};
 use larder_cluster::NodeId;
+use larder_diagnostics::timeline::copies;
+use larder_diagnostics::timeline::merging::{self, Merged};
 use serde::Serialize;
 
 use self::charts::Point;
@@ -22,8 +24,6 @@ pub(crate) use self::pools::Pools;
 use self::prefixes::Prefixes;
 use crate::access::Admitted;
 use crate::host::{Host, Proof, Viewer};
-use crate::timeline::copies;
-use crate::timeline::merging::{self, Merged};
 
 /// The page sends neither command, but shows what they would show only to a viewer who may.
 const FURTHER_RIGHTS: [&[&str]; 2] = [charts::LATENCIES, &["CLIENT", "LIST"]];

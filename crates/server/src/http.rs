@@ -18,8 +18,8 @@ use larder_cluster::layout::Address;
 use larder_cluster::replication::Stage;
 use larder_commands::Flags;
 use larder_commands::rules::Replay;
-use larder_http::timeline::{Silence, Timeline};
-use larder_http::{Duty, Host, Login, Policy, Topology, Viewer};
+use larder_diagnostics::timeline::{Silence, Timeline, Topology};
+use larder_http::{Duty, Host, Login, Policy, Viewer};
 use larder_net::TlsConfig;
 
 use crate::config::ProtectedMode;

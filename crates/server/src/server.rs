@@ -34,9 +34,9 @@ use larder_acl::Catalog;
 use larder_base::time::Millis;
 use larder_cluster::layout::{Work, WorkKind};
 use larder_cluster::replication::Offset;
+use larder_diagnostics::timeline::{Event, Timeline};
 use larder_engine::registry::Registry;
 use larder_engine::restrictions::Restriction;
-use larder_http::timeline::{Event, Timeline};
 use larder_store::Settings;
 use parking_lot::Mutex;
 
@@ -116,11 +116,11 @@ pub struct Server {
     /// The latest figures of the workers and the applier.
     pub reports: Reports,
     /// The last hour of the status page's charts. It stays empty without an HTTP port.
-    pub history: Mutex<larder_http::history::History>,
+    pub history: Mutex<larder_diagnostics::history::History>,
     /// For `avg_ttl` in INFO.
     pub mean_ttls: MeanTtls,
     /// What the counters of the charts were at the last CONFIG RESETSTAT.
-    pub counted_before_reset: Mutex<larder_http::history::Sample>,
+    pub counted_before_reset: Mutex<larder_diagnostics::history::Sample>,
     /// What has happened to this node and its cluster.
     pub timeline: Mutex<Timeline>,
     /// The clients with most connections and bandwidth. It stays empty without an HTTP port.

@@ -1,10 +1,10 @@
 //! What became of a key (/api/why). The nodes check the viewer's rights, so a viewer who may not open a key may still get an answer.
 
 use larder_admin::{Address, Pool, why};
+use larder_diagnostics::timeline::Topology;
 
 use super::{Browser, Problem, link, to_json};
 use crate::query;
-use crate::timeline::Topology;
 
 impl Browser<'_> {
     /// The explanation for the key `name`.

@@ -8,10 +8,10 @@ use larder_admin::replies::text;
 use larder_admin::{Address, Survey};
 use larder_cluster::NodeId;
 use larder_cluster::layout::Layout;
+use larder_diagnostics::history::{KEPT_MS, RECENT_MS, STEP_MS, Sample};
 use serde::Serialize;
 
 use super::{Pools, Request, local, login_for_peers};
-use crate::history::{KEPT_MS, RECENT_MS, STEP_MS, Sample};
 use crate::host::{Host, Viewer};
 
 const QUESTION: [&str; 2] = ["INFO", "history"];

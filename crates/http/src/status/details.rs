@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use larder_admin::keys::printable;
 use larder_admin::replies::{field, field_text, items, text};
 use larder_admin::{Info, Value, slow_log};
+use larder_diagnostics::clients::{self, BusyClient};
+use larder_diagnostics::{CLIENT_NAME, history, lines, timeline};
 use serde::Serialize;
 
 use super::Replies;
-use crate::clients::{self, BusyClient};
 use crate::host::{Host, Viewer};
-use crate::{CLIENT_NAME, history, lines, timeline};
 
 /// The commands that each node is asked. Every field of the first six sections of INFO reaches the page, in `Details::fields`.
 pub const QUESTIONS: [&[&str]; 3] = [

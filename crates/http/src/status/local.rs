@@ -10,9 +10,9 @@ use larder_cluster::layout::{Health, Layout, Node, OpenMove, Role};
 use larder_cluster::nodes_conf::{NodeLine, NodesConf};
 use larder_cluster::routing::{ClusterState, RoutingTable};
 use larder_cluster::{NodeId, SlotSet};
+use larder_diagnostics::timeline::Topology;
 
 use crate::host::{Host, Viewer};
-use crate::timeline::Topology;
 
 /// The layout of the cluster; `None` outside cluster mode, or if the viewer may not run CLUSTER NODES.
 pub fn layout(host: &dyn Host, viewer: &dyn Viewer) -> Option<Layout> {

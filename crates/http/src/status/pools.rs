@@ -4,8 +4,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use larder_admin::{Access, Pool};
+use larder_diagnostics::CLIENT_NAME;
 
-use crate::CLIENT_NAME;
 use crate::host::Viewer;
 
 /// Pools of so many different logins are kept.

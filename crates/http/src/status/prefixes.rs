@@ -8,11 +8,11 @@ use larder_admin::misses::Cause;
 use larder_admin::replies::{field, items, text};
 use larder_admin::{Info, Survey, Value};
 use larder_cluster::NodeId;
+use larder_diagnostics::masks;
 use serde::Serialize;
 
 use super::details::number;
 use crate::host::Viewer;
-use crate::masks;
 
 /// All nodes together send about so many keys, and so many events, for one refresh.
 const SAMPLES: usize = 8192;

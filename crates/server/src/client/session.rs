@@ -627,7 +627,7 @@ impl Session {
         self.via != Via::Link
             && self.replication.role == Role::Client
             && self.modes.operator.is_none()
-            && self.name != larder_http::CLIENT_NAME.as_bytes()
+            && self.name != larder_diagnostics::CLIENT_NAME.as_bytes()
     }
 
     /// The name of the client's user.

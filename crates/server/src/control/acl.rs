@@ -3,7 +3,7 @@
 use larder_acl::{CATEGORIES, Catalog, CommandId, SetError, category};
 use larder_commands::rules::{Rules, Secrets, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
-use larder_http::timeline::{Event, Kind};
+use larder_diagnostics::timeline::{Event, Kind};
 use larder_protocol::reply::Reply;
 
 use super::valkey_fields::client_line;

@@ -9,8 +9,8 @@ mod tracking;
 use larder_base::modules::Dialect;
 use larder_commands::rules::{ClientsForm, Forwarding, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
+use larder_diagnostics::timeline::Event;
 use larder_forward::trunk::{FINAL, Unblock};
-use larder_http::timeline::Event;
 use larder_protocol::reply::Reply;
 
 use self::listing::{kill, list};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use larder_commands::rules::{Rules, Secrets, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
+use larder_diagnostics::timeline::Event;
 use larder_engine::restrictions::Restriction;
-use larder_http::timeline::Event;
 use larder_settings::Kind;
 
 use super::{ON_ALL_NODES, user_changes};

@@ -13,8 +13,8 @@ use larder_cluster::SlotSet;
 use larder_commands::cache::selection::Selection;
 use larder_commands::rules::{Forwarding, Route, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
+use larder_diagnostics::timeline::Event;
 use larder_forward::gather::{Answer, Step};
-use larder_http::timeline::Event;
 use larder_store::key_history::MASS_KEYS_MIN;
 
 use self::sweep::Sweep;

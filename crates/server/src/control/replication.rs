@@ -6,7 +6,7 @@ use larder_cluster::membership::NotReady;
 use larder_cluster::replication::{Answer, ReplicaState, SyncRequest};
 use larder_commands::rules::{Forwarding, Merge, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
-use larder_http::timeline::COPY_OPTION;
+use larder_diagnostics::timeline::COPY_OPTION;
 
 use crate::client::flow::Wait;
 use crate::client::session::{PortRole, Role, Via};

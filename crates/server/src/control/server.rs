@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use larder_commands::rules::{Forwarding, Merge, Replay, Rules, Special, Touches};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
-use larder_http::timeline::{Event, Kind};
+use larder_diagnostics::timeline::{Event, Kind};
 use larder_store::DbIndex;
 use larder_store::key_history::Reason;
 

@@ -12,8 +12,8 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use larder_cluster::replication::Stage;
-use larder_http::history::{STEP_MS, Sample};
-use larder_http::timeline::{Event, Kind, STANDSTILL_MS_MIN, Sight};
+use larder_diagnostics::history::{STEP_MS, Sample};
+use larder_diagnostics::timeline::{Event, Kind, STANDSTILL_MS_MIN, Sight};
 use larder_store::DbIndex;
 
 use super::sharing::Sharer;

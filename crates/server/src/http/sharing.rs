@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use larder_cluster::NodeId;
 use larder_cluster::routing::{RoutingNode, RoutingTable};
-use larder_http::timeline::COPY_OPTION;
+use larder_diagnostics::timeline::COPY_OPTION;
 use larder_protocol::encode::encode_command;
 
 use crate::cluster::peer::Peer;

@@ -6,9 +6,10 @@ use std::sync::atomic::Ordering;
 
 use larder_acl::User;
 use larder_commands::Args;
+use larder_diagnostics::masks;
+use larder_diagnostics::timeline::Sight;
 use larder_http::metrics::Sample;
-use larder_http::timeline::Sight;
-use larder_http::{Login, Proof, Viewer, masks};
+use larder_http::{Login, Proof, Viewer};
 use larder_net::CertificateField;
 use larder_net::tls::certificate_names;
 use larder_protocol::response::Value;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use larder_base::Slot;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
+use larder_diagnostics::masks::SharedPrefixes;
 use larder_engine::Engine;
-use larder_http::masks::SharedPrefixes;
 use larder_store::settings::EvictionBits;
 use larder_store::{DbIndex, ExpiryMode, RecordRef};
 

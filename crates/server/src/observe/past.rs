@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use larder_acl::User;
 use larder_commands::{Args, Flags};
-use larder_http::clients;
-use larder_http::history::{self, Sample};
-use larder_http::timeline::Sight;
+use larder_diagnostics::clients;
+use larder_diagnostics::history::{self, Sample};
+use larder_diagnostics::timeline::Sight;
 
 use crate::client::session::Session;
 use crate::server::Server;

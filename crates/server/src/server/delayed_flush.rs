@@ -1,7 +1,7 @@
 //! memcached's `flush_all` with a delay: the main thread's timer empties database 0 when that is due.
 
 use larder_commands::Args;
-use larder_http::timeline::Event;
+use larder_diagnostics::timeline::Event;
 use larder_store::DbIndex;
 use larder_store::key_history::{Author, Reason};
 

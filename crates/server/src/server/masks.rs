@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use larder_acl::User;
 use larder_base::hash::KeyHasher;
-use larder_http::masks;
+use larder_diagnostics::masks;
 
 use super::Server;
 use crate::telemetry::big_keys::Sample;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use larder_base::Slot;
-use larder_http::masks::SharedPrefixes;
+use larder_diagnostics::masks::SharedPrefixes;
 use larder_store::DbIndex;
 use parking_lot::Mutex;
 

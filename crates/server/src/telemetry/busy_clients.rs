@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use larder_base::sort::CompactSort;
 use larder_base::time::Millis;
-use larder_http::clients::{BusyClient, Highest};
+use larder_diagnostics::clients::{BusyClient, Highest};
 use larder_net::PeerAddr;
 use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;

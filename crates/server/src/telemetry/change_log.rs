@@ -6,7 +6,7 @@ use std::fmt::Display;
 use larder_base::time::Millis;
 use larder_commands::rules::Secrets;
 use larder_commands::{Args, Command};
-use larder_http::timeline::Cause;
+use larder_diagnostics::timeline::Cause;
 use parking_lot::Mutex;
 
 use super::commandlog::{shortened, shortened_argument};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use larder_acl::{DEFAULT, Digest, User};
 use larder_commands::{Args, CommandError};
-use larder_http::timeline::{self, Event};
+use larder_diagnostics::timeline::{self, Event};
 use larder_settings::map::ClusterId;
 use larder_settings::{Edit, Key, Kind, Map};
 

@@ -122,7 +122,7 @@ pub struct Caller {
     /// Its user and address, for the log.
     pub actor: String,
     /// The same for the timeline.
-    pub cause: larder_http::timeline::Cause,
+    pub cause: larder_diagnostics::timeline::Cause,
 }
 
 /// What has happened since the thread last looked. It handles the fields in their order.

@@ -44,7 +44,7 @@ pub(super) fn health_of(node: NodeId) -> String {
 
 impl Timeline {
     /// Records what has changed since the last observation.
-    pub(crate) fn observe(&mut self, topology: Topology, silence: &Silence, now_ms: u64) {
+    pub fn observe(&mut self, topology: Topology, silence: &Silence, now_ms: u64) {
         let last = self.last.replace(topology.clone());
         let mut changes = Changes { timeline: self, now_ms };
         match (last, topology) {

@@ -2,8 +2,8 @@
 //! restart. No event holds a password, a rule, an option's value, a tag, a pattern or the name of a key.
 
 mod changes;
-pub(crate) mod copies;
-pub(crate) mod merging;
+pub mod copies;
+pub mod merging;
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -17,7 +17,7 @@ use self::copies::NodeEvents;
 use crate::lines;
 
 /// Begins the name of each line.
-pub(crate) const LINE: &str = "event_";
+pub const LINE: &str = "event_";
 /// A shorter standstill is no event.
 pub const STANDSTILL_MS_MIN: u64 = 1000;
 /// Each kind keeps so many events, so that a flood of flushes pushes no failover out.

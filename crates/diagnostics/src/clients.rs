@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// Begins the name of each line.
-pub(crate) const LINE: &str = "busy_client_";
+pub const LINE: &str = "busy_client_";
 
 /// The connections to one node that have the same machine, user and name. `None` stands for several, or for a hidden user.
 #[derive(Debug, Deserialize, Serialize)]

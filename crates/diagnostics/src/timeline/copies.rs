@@ -9,7 +9,7 @@ use crate::lines;
 /// The option of REPLCONF with which a node sends its events.
 pub const COPY_OPTION: &str = "larder-timeline";
 /// The command that asks a node for its copies.
-pub(crate) const QUESTION: [&str; 2] = ["INFO", "timelinecopies"];
+pub const QUESTION: [&str; 2] = ["INFO", "timelinecopies"];
 const LINE: &str = "copy_";
 const NODES_MAX: usize = 16;
 /// The bounds of one node's copy.
@@ -79,7 +79,7 @@ impl Timeline {
 }
 
 /// The events of each of these nodes, from the newest copy in some replies to [`QUESTION`].
-pub(crate) fn newest<'t>(
+pub fn newest<'t>(
     replies: impl Iterator<Item = &'t str>,
     nodes: &[NodeId],
 ) -> Vec<(NodeId, Vec<Event>)> {

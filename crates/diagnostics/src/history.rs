@@ -13,7 +13,7 @@ pub const BYTES_MAX: usize = 900_000;
 /// The time that each refresh of the page covers.
 pub const RECENT_MS: u64 = 20_000;
 /// Begins each line.
-pub(crate) const LINE: &str = "at_";
+pub const LINE: &str = "at_";
 
 /// Commands of monitoring tools and of replication links.
 const UNCOUNTED: &[&str] = &[

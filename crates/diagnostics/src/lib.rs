@@ -1,0 +1,11 @@
+//! What a node records about itself, and the lines of INFO that carry it to other nodes. The server writes these records, and
+//! the status page reads them. The crate must never know sockets, files or the clock.
+
+pub mod clients;
+pub mod history;
+pub mod lines;
+pub mod masks;
+pub mod timeline;
+
+/// The name of the connections with which the status page asks the nodes.
+pub const CLIENT_NAME: &str = "larder-status-page";
