@@ -1,4 +1,5 @@
-//! The builder of clusters. It uses only commands that Larder, Redis and Valkey all have.
+//! The builder of clusters. Nodes join by commands that Larder, Redis and Valkey all have. Three or more nodes of Larder then
+//! get keepers, as they do from the tools.
 
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -11,6 +12,7 @@ use crate::setup::Setup;
 use crate::wait::try_until;
 
 const SLOTS: usize = 16_384;
+const KEEPERS_MIN: usize = 3;
 
 /// How to start a cluster. Its nodes are numbered from 0, in the order in which they are added.
 #[derive(Clone, Debug)]
@@ -18,6 +20,7 @@ const SLOTS: usize = 16_384;
 pub struct ClusterSetup {
     common: Setup,
     nodes: Vec<(Setup, Role)>,
+    has_votes: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -30,8 +33,11 @@ impl Setup {
     /// A cluster of such servers: first the primaries, with equal ranges of slots, and then `replicas` rounds of one
     /// replica for each primary. A [`Setup::port`] is the first of a row, and a [`Setup::dir`] gets a folder per node.
     pub fn cluster(&self, shards: usize, replicas: usize) -> ClusterSetup {
-        let mut cluster =
-            ClusterSetup { common: self.clone().cluster_enabled(), nodes: Vec::new() };
+        let mut cluster = ClusterSetup {
+            common: self.clone().cluster_enabled(),
+            nodes: Vec::new(),
+            has_votes: false,
+        };
         for shard in 0..shards {
             let (first, end) = (shard * SLOTS / shards, (shard + 1) * SLOTS / shards);
             cluster = cluster.primary(&format!("{first} {}", end - 1));
@@ -50,6 +56,12 @@ impl ClusterSetup {
     /// Adds a replica of the node with this number.
     pub fn replica_of(self, primary: usize) -> ClusterSetup {
         self.with(Role::Replica { primary })
+    }
+
+    /// Lets the primaries vote on failovers, as in Redis. No tool forms such a cluster unasked, so the caller must say what it
+    /// needs of one, such as a slot that moves key by key.
+    pub fn with_votes(self, _reason: &str) -> ClusterSetup {
+        ClusterSetup { has_votes: true, ..self }
     }
 
     /// Changes the options or the program of one node.
@@ -96,6 +108,9 @@ impl ClusterSetup {
             if let Role::Replica { primary } = role {
                 cluster.replicate(number, *primary)?;
             }
+        }
+        if !self.has_votes && cluster.can_have_keepers()? {
+            cluster.appoint_keepers()?;
         }
         cluster.finish_joining()?;
         Ok(cluster)
@@ -149,6 +164,23 @@ impl Cluster {
             self.replicate(self.nodes.len() - 1, primary)?;
         }
         self.finish_joining()
+    }
+
+    fn can_have_keepers(&self) -> io::Result<bool> {
+        self.iter().try_fold(self.len() >= KEEPERS_MIN, |can, node| {
+            Ok(can && node.try_connect()?.try_info("server")?.has("server_name", "larder"))
+        })
+    }
+
+    fn appoint_keepers(&self) -> io::Result<()> {
+        self.try_settled()?;
+        try_until("the keepers are on", || self.node(0)?.try_ask("CLUSTER KEEPERS ON"))?;
+        try_until("all nodes have the roster", || {
+            self.iter().try_for_each(|node| {
+                let info = node.try_connect()?.try_info("cluster")?;
+                require(info.get("cluster_keepers").is_some(), node.port, "has no roster")
+            })
+        })
     }
 
     /// CLUSTER NODES is ahead of nodes.conf, and of the routing that waits for that file. Both have caught up when

@@ -353,12 +353,10 @@ pub const LONG: Tier = Tier {
                 Check("forwarding --deployed larder"),
                 // The other scripts need commands that this user lacks.
                 Check("forwarding --deployed default bitmap generic geo hash list pubsub scripting set sorted_set stream stream_waiting string transactions"),
-                // The skipped tests bring their own users or nodes, use ports or tools without a login, or need a former primary to keep its clients.
+                // The skipped tests bring their own users or nodes.
                 Cargo("LARDER_DEPLOYED=larder test --test program -- --ignored forwarding:: --skip ::timed_ \
-                     --skip users:: --skip outages:: --skip a_node_that_leaves_answers --skip wait_vouches \
-                     --skip counters_stay_exact_and_in_order_through_slot_moves --skip pops_across_slots_lose \
-                     --skip a_move_takes_along --skip backups_and_imports --skip every_node_answers \
-                     --skip no_key_is_missed --skip a_redis_member --skip nodes_that_join --skip several_shards_give_whole"),
+                     --skip users:: --skip scripts_by_digest --skip every_node_answers \
+                     --skip backups_and_imports --skip migrate_finds --skip a_redis_member --skip nodes_that_join"),
             ],
         ).covering(&[paths::PROGRAM_CODE_TESTS, paths::CONFORMANCE, &["tests/forwarding-exceptions.txt", "packaging/recommended/"]]),
         step(

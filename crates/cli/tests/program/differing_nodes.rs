@@ -14,7 +14,7 @@ const USERS: &str = "user shop on >first ~* +@all\nuser watch on >eyes +info +cl
 #[ignore = "needs several servers"]
 fn status_add_and_restart_name_what_differs() {
     let mut cluster = Operated::start("abc", &format!("{USERS}\nmaxmemory-samples 7"));
-    cluster.expect("create @0 @1 @2 --no-keepers --yes", 0, &[]);
+    cluster.expect("create @0 @1 @2 --replicas 0 --yes", 0, &[]);
     assert!(!cluster.expect("status @0", 1, &[]).contains("differ"));
 
     assert_eq!(cluster[0].ask("ACL SETUSER shop resetpass >second"), "OK");

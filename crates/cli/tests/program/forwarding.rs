@@ -49,6 +49,22 @@ struct Cluster {
 impl Cluster {
     /// One primary for each range of slots, and then so many replicas of the last primary.
     fn start(ranges: &[&str], replicas: u16, options: &[&str]) -> Cluster {
+        Cluster::form(ranges, replicas, options, |setup| setup)
+    }
+
+    /// The same for a test in which a slot moves key by key.
+    fn with_open_slots(ranges: &[&str], replicas: u16, options: &[&str]) -> Cluster {
+        Cluster::form(ranges, replicas, options, |it| {
+            it.with_votes("keepers move slots only whole")
+        })
+    }
+
+    fn form(
+        ranges: &[&str],
+        replicas: u16,
+        options: &[&str],
+        finish: fn(ClusterSetup) -> ClusterSetup,
+    ) -> Cluster {
         let profile = deployed::Profile::wanted();
         // A deployed cluster gets a third shard, as its last node, with a slot that no test uses.
         let has_third = profile.is_some() && ranges == HALVES;
@@ -68,7 +84,7 @@ impl Cluster {
             let node = node.option("forward-port", usize::from(first + count) + at);
             profile.iter().fold(node, |node, it| it.apply(node, usize::from(first) + at))
         });
-        Cluster { nodes: setup.start().nodes, first, count, _profile: profile }
+        Cluster { nodes: finish(setup).start().nodes, first, count, _profile: profile }
     }
 
     fn of_two(replicas: u16, options: &[&str]) -> Cluster {
@@ -129,6 +145,12 @@ impl Cluster {
         });
     }
 
+    /// The command that sends a key to a node.
+    fn migrate(&self, key: &str, to: u16) -> String {
+        let (port, login) = deployed::way_to(&self[to]);
+        format!("MIGRATE 127.0.0.1 {port} {key} 0 60000{login}")
+    }
+
     fn until_blocked(&self, at: u16, count: usize) {
         let line = format!("blocked_clients:{count}\r\n");
         until(&line, || self[at].ask("INFO clients").contains(&line));
@@ -141,6 +163,13 @@ impl Index<u16> for Cluster {
     fn index(&self, at: u16) -> &Server {
         &self.nodes[usize::from(at)]
     }
+}
+
+/// Connects to a memcached port.
+fn memcached(port: u16) -> Client {
+    let mut client = Client::to(port);
+    deployed::log_in_by_text(&mut client);
+    client
 }
 
 /// A client that knows no cluster. Its commands and the outlines of its replies are separated by `; `.

@@ -11,7 +11,6 @@ fn shard(timeout_ms: u64) -> Cluster {
     let lines = "appendonly yes\naof-rely-on-replicas yes\nenable-debug-command yes";
     let cluster =
         larder().config(lines).option("cluster-node-timeout", timeout_ms).cluster(1, 2).start();
-    cluster[0].ask("CLUSTER KEEPERS ON");
     cluster[0].ask("SET first 1");
     until("the replicas are in sync", || (1..3).all(|node| has_marker(&cluster[node])));
     cluster

@@ -14,6 +14,7 @@ use crate::harness::{PROGRAM, run};
 #[test]
 #[ignore = "needs several servers"]
 fn status_names_the_risk_of_a_failover_and_rebalance_cures_it() {
+    // The risk exists only where the primaries vote.
     let mut cluster = Operated::start("abcabc", "cluster-balance no");
     cluster.expect(
         "create @0 @1 @2 @3 @4 @5 --no-keepers --dry-run",
@@ -61,6 +62,7 @@ fn three_nodes_become_one_shard_with_keepers_and_status_says_if_those_are_off() 
 #[test]
 #[ignore = "needs several servers"]
 fn fix_completes_open_moves_without_losing_a_write() {
+    // With keepers, no slot is ever open.
     let cluster = Operated::start("abc", "");
     cluster.expect("create @0 @1 @2 --no-keepers --yes", 0, &[]);
     let ends = Arc::new(AtomicBool::new(false));
@@ -107,6 +109,7 @@ fn fix_completes_open_moves_without_losing_a_write() {
 #[test]
 #[ignore = "needs several servers"]
 fn fix_gives_up_a_dead_shard_only_when_told() {
+    // Keepers wait for a node of the dead shard instead.
     let mut cluster = Operated::start("abc", "");
     cluster.expect("create @0 @1 @2 --no-keepers --yes", 0, &[]);
     cluster.nodes[2].kill().unwrap();
@@ -122,7 +125,7 @@ fn fix_gives_up_a_dead_shard_only_when_told() {
 #[ignore = "needs several servers"]
 fn rebalance_separates_heavy_slots() {
     let cluster = Operated::start("abc", "");
-    cluster.expect("create @0 @1 @2 --no-keepers --yes", 0, &[]);
+    cluster.expect("create @0 @1 @2 --replicas 0 --yes", 0, &[]);
     let keys: Vec<String> =
         (0..).map(|n| format!("big:{n}")).filter(|key| cluster.owner(key) == 0).take(6).collect();
     for key in &keys {

@@ -6,7 +6,7 @@ use crate::harness::operated::Operated;
 #[ignore = "needs several servers"]
 fn no_command_that_needs_all_nodes_passes_over_one_that_refuses_the_login() {
     let cluster = Operated::start("abcd", "");
-    cluster.expect("create @0 @1 @2 --replicas 2 --no-keepers --yes", 0, &[]);
+    cluster.expect("create @0 @1 @2 --replicas 2 --yes", 0, &[]);
     let backup = cluster.folder.path("backup").display().to_string();
     cluster.expect(&format!("backup @0 {backup} --yes"), 0, &[]);
     let primary = cluster.primaries()[0];

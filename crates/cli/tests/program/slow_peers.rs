@@ -31,7 +31,6 @@ fn a_replica_stops_calling_a_silent_address_when_it_gets_another_primary() {
 fn shard(is_no_loss: bool) -> Cluster {
     let setup = larder().config("appendonly yes\nsave \"\"").option("cluster-node-timeout", 2000);
     let cluster = setup.option("key-load-delay", 60_000_000 / KEYS).cluster(1, 2).start();
-    cluster[0].ask("CLUSTER KEEPERS ON");
     if is_no_loss {
         cluster[0].ask("CLUSTER NO-LOSS ON");
         until("all are members", || cluster[0].figure("no_loss_members") == 3);

@@ -16,7 +16,6 @@ fn shard(lines: &str) -> Cluster {
     let setup =
         larder().config("cluster-node-timeout 2000\nbusy-reply-threshold 100").config(lines);
     let cluster = setup.option("enable-debug-command", "yes").cluster(1, 2).start();
-    cluster[0].ask("CLUSTER KEEPERS ON");
     cluster[0].ask("RPUSH queue first");
     until("the replicas are in sync", || (1..3).all(|node| is_in_sync(&cluster[node])));
     cluster

@@ -70,7 +70,6 @@ fn slots_move_whole_under_load() {
 #[ignore = "needs several servers"]
 fn with_keepers_an_older_snapshot_brings_back_no_keys_of_slots_that_have_left() {
     let mut cluster = larder().option("save", "3600 1").cluster(3, 0).start();
-    cluster[0].ask("CLUSTER KEEPERS ON");
     until("all know that", || (0..3).all(|node| !cluster[node].ask("CLUSTER ROSTER").is_nil()));
     // Their slots are 3300 and 5061.
     cluster[0].connect().pipeline(["SET b moves", "SET bar stays", "SAVE"]);

@@ -81,9 +81,17 @@ async fn a_cluster_that_changes() {
     over_all_slots(&client).await;
     logins::rights_in_a_cluster(&cluster).await;
     wait::in_a_cluster(&cluster).await;
+    killed_primary(&mut cluster, &client).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs several servers"]
+async fn a_cluster_whose_slots_move_key_by_key() {
+    let cluster =
+        Setup::subject().cluster(3, 1).with_votes("keepers move slots only whole").start();
+    let client = Client::connect(cluster[0].config().refresh(Duration::MAX)).await.unwrap();
     slot_on_its_way(&cluster, &client).await;
     moving_slots(&cluster, &client).await;
-    killed_primary(&mut cluster, &client).await;
 }
 
 async fn over_all_slots(client: &Client) {

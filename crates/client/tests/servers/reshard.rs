@@ -10,7 +10,7 @@ use crate::support::{Seed, lasting, read, until};
 #[tokio::test]
 #[ignore = "needs several servers"]
 async fn blocking_commands_and_watch_follow_ask() {
-    let shards = three_shards().start();
+    let shards = three_shards().with_votes("keepers move slots only whole").start();
     let client = shards[0].client().await;
     for key in ["{b}read", "{b}unread"] {
         client.set(key, 1).await.unwrap();

@@ -34,7 +34,7 @@ fn certificates(folder: &Path) {
 async fn cluster(certificates: [&str; 3], seed: &str, more: &str) -> (Cluster, Client, Folder) {
     let (folder, ports) = (Folder::new("client-tls"), [(); 3].map(|()| free_port()));
     self::certificates(&folder.0);
-    let shards = three_shards().each(|at, node| {
+    let shards = three_shards().with_votes("keepers move slots only whole").each(|at, node| {
         let (port, path) = (ports[at], folder.0.display());
         let options = format!(
             "--tls-port {port} --tls-cluster yes --tls-auth-clients no --tls-ca-cert-file {path}/ca.crt \

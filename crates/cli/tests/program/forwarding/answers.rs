@@ -1,6 +1,6 @@
 //! Requests that concern several nodes get the answer of a lone server, or an error that says why.
 
-use super::{Cluster, Folder, Plain, SLOT_OF_A, until};
+use super::{Cluster, Folder, HALVES, Plain, SLOT_OF_A, until};
 use crate::harness::larder;
 
 const ONE_NODE: &str = "in a script would cover only one node";
@@ -11,7 +11,7 @@ const CALL: &str = r#"EVAL "return redis.call(unpack(ARGV))""#;
 #[ignore = "needs several servers"]
 fn several_shards_give_whole_answers() {
     let cluster = Cluster::of_two(1, &[]);
-    for check in [scripts, scripts_by_digest, subscribers, aborts, options, migrate] {
+    for check in [scripts, subscribers, aborts, options] {
         cluster.connect(0).expect("FLUSHALL; SCRIPT FLUSH", "OK; OK");
         check(&cluster);
     }
@@ -35,7 +35,10 @@ fn scripts(cluster: &Cluster) {
     Plain::to(cluster.first).expect(&format!("{CALL} 0 KEYS *"), "[b]");
 }
 
-fn scripts_by_digest(cluster: &Cluster) {
+#[test]
+#[ignore = "needs several servers"]
+fn scripts_by_digest_need_only_their_own_rights() {
+    let cluster = Cluster::of_two(1, &[]);
     // Only the entry node knows the scripts.
     let mut entry = Plain::to(cluster.first);
     let [one, two, three] = [1, 2, 3].map(|n| entry.ask(format!("SCRIPT LOAD \"return {n}\"")));
@@ -101,7 +104,10 @@ fn options(cluster: &Cluster) {
     }
 }
 
-fn migrate(cluster: &Cluster) {
+#[test]
+#[ignore = "needs several servers"]
+fn migrate_finds_the_keys_of_an_open_slot() {
+    let cluster = Cluster::with_open_slots(&HALVES, 0, &[]);
     let folder = Folder::new("forward-sink");
     let sink = larder().dir(&folder).start();
     let mut client = cluster.connect(1);

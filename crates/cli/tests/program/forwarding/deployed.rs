@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use larder_testing::{Client, Folder, Setup, free_port};
+use larder_testing::{Client, Folder, Server, Setup, free_port};
 
 use crate::harness::run;
 
@@ -53,5 +53,23 @@ impl Profile {
 pub fn log_in(client: &mut Client) {
     if let Some(user) = user() {
         let _ = client.try_ask_any(["AUTH", &user, PASSWORD]);
+    }
+}
+
+/// The same on a memcached port.
+pub fn log_in_by_text(client: &mut Client) {
+    if let Some(login) = user().map(|user| format!("{user} {PASSWORD}")) {
+        client.send_bytes(format!("set login 0 0 {}\r\n{login}\r\n", login.len()));
+        assert_eq!(client.try_read_line().unwrap(), "STORED");
+    }
+}
+
+/// The port at which MIGRATE reaches a node, and the arguments with which it logs in there.
+pub fn way_to(node: &Server) -> (u16, String) {
+    match user() {
+        Some(_) => {
+            (node.ask("CONFIG GET tls-port")[1].number(), format!(" AUTH2 larder {PASSWORD}"))
+        }
+        None => (node.port, String::new()),
     }
 }

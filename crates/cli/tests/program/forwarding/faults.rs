@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::{Cluster, SLOT_OF_A, until};
+use super::{Cluster, HALVES, SLOT_OF_A, until};
 
 const ROUNDS: u16 = 4;
 /// The long tier plays so many rounds.
@@ -22,17 +22,28 @@ impl Drop for Stop<'_> {
 #[test]
 #[ignore = "needs several servers"]
 fn counters_stay_exact_and_in_order_through_slot_moves() {
-    count_through_slot_moves(ROUNDS);
+    count_through_slot_moves(&Cluster::of_two(1, &[]), move_whole, ROUNDS / 2);
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn counters_stay_exact_and_in_order_while_a_slot_moves_key_by_key() {
+    count_through_slot_moves(
+        &Cluster::with_open_slots(&HALVES, 1, &[]),
+        move_key_by_key,
+        ROUNDS / 2,
+    );
 }
 
 #[test]
 #[ignore = "plays many rounds"]
 fn timed_counters_stay_exact_through_many_slot_moves() {
-    count_through_slot_moves(MANY_ROUNDS);
+    count_through_slot_moves(&Cluster::of_two(1, &[]), move_whole, MANY_ROUNDS / 2);
+    let cluster = Cluster::with_open_slots(&HALVES, 1, &[]);
+    count_through_slot_moves(&cluster, move_key_by_key, MANY_ROUNDS / 2);
 }
 
-fn count_through_slot_moves(rounds: u16) {
-    let cluster = &Cluster::of_two(1, &[]);
+fn count_through_slot_moves(cluster: &Cluster, move_slot: fn(&Cluster, u16, u16), rounds: u16) {
     let ends = &AtomicBool::new(false);
     let count = |entry: u16| {
         let (mut client, mut n) = (cluster.connect(entry), 0);
@@ -57,12 +68,13 @@ fn count_through_slot_moves(rounds: u16) {
         });
         for round in 0..rounds {
             let (from, to) = if round % 2 == 0 { (1, 0) } else { (0, 1) };
-            match round % 4 {
-                0 | 3 => cluster.move_slot(SLOT_OF_A, from, to),
-                _ => move_key_by_key(cluster, from, to),
-            }
+            move_slot(cluster, from, to);
         }
     });
+}
+
+fn move_whole(cluster: &Cluster, from: u16, to: u16) {
+    cluster.move_slot(SLOT_OF_A, from, to);
 }
 
 pub(super) fn move_key_by_key(cluster: &Cluster, from: u16, to: u16) {
@@ -77,8 +89,7 @@ pub(super) fn move_key_by_key(cluster: &Cluster, from: u16, to: u16) {
         .text()
         .split_whitespace()
     {
-        let line = format!("MIGRATE 127.0.0.1 {} {key} 0 60000", cluster.first + to);
-        assert_eq!(cluster[from].ask(&line), "OK");
+        assert_eq!(cluster[from].ask(cluster.migrate(key, to)), "OK");
     }
     set(to, "NODE", to);
     set(from, "NODE", to);

@@ -98,7 +98,7 @@ fn a_drain_spares_a_transaction_from_its_watch_on() {
 #[ignore = "needs several servers"]
 fn a_rolling_restart_of_one_shard_plans_one_failover() {
     let cluster = Operated::start("abc", "");
-    cluster.expect("create @0 @1 @2 --replicas 2 --no-keepers --yes", 0, &[]);
+    cluster.expect("create @0 @1 @2 --replicas 2 --yes", 0, &[]);
     let plan = cluster.expect("restart @0 --dry-run", 0, &[]);
     assert_eq!(
         (plan.matches("Restart ").count(), plan.matches("the primary of its shard").count()),

@@ -1,6 +1,8 @@
 //! Nodes that shut down, are removed, or return without their files.
 
-use super::{Client, Cluster, Folder, PATIENT, Plain, free_port, larder, settled, until};
+use super::{
+    Client, Cluster, Folder, PATIENT, Plain, free_port, larder, memcached, settled, until,
+};
 use crate::harness::web::get;
 
 #[test]
@@ -9,7 +11,7 @@ fn a_node_that_leaves_answers_what_it_has_forwarded_and_closes_its_clients() {
     let mut cluster = Cluster::start(&["0 16383"], 2, PATIENT);
     for entry in [1, 2] {
         let port = cluster.first + cluster.count + entry;
-        let mut text = Client::to(cluster.open(entry, "memcached-port"));
+        let mut text = memcached(cluster.open(entry, "memcached-port"));
         let [mut idle, mut blocked, mut busy] = [port; 3].map(Plain::to);
         idle.ask("RPUSH jobs first; SET count 0");
         blocked.send("BLPOP empty 0");

@@ -97,7 +97,22 @@ fn invalidations_are_relayed() {
 #[test]
 #[ignore = "needs several servers"]
 fn planned_changes_lose_and_double_no_shard_message() {
-    let (cluster, ends) = (Cluster::of_two(1, PATIENT), AtomicBool::new(false));
+    publish_during(&Cluster::of_two(1, PATIENT), |cluster| {
+        cluster.move_slot(SLOT_OF_A, 1, 0);
+        cluster.move_slot(SLOT_OF_A, 0, 1);
+        cluster.promote(2);
+    });
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_move_key_by_key_loses_and_doubles_no_shard_message() {
+    let cluster = Cluster::with_open_slots(&super::HALVES, 1, PATIENT);
+    publish_during(&cluster, |cluster| move_key_by_key(cluster, 1, 0));
+}
+
+fn publish_during(cluster: &Cluster, change: fn(&Cluster)) {
+    let ends = AtomicBool::new(false);
     let mut listeners = [0, 1, 2].map(|entry| cluster.connect(entry));
     listeners.iter_mut().for_each(|it| it.expect("SSUBSCRIBE a", "[ssubscribe a 1]"));
     cluster.until_all("PUBSUB SHARDNUMSUB a", |count| count == "a 3");
@@ -113,9 +128,7 @@ fn planned_changes_lose_and_double_no_shard_message() {
                 thread::sleep(Duration::from_millis(2));
             }
         });
-        cluster.move_slot(SLOT_OF_A, 1, 0);
-        move_key_by_key(&cluster, 0, 1);
-        cluster.promote(2);
+        change(cluster);
     });
 }
 

@@ -2,7 +2,7 @@
 
 use std::net::Shutdown;
 
-use super::{Client, Cluster, PATIENT, until};
+use super::{Cluster, PATIENT, memcached, until};
 
 /// Node 0 forwards to the new owner, and node 2 becomes it.
 #[test]
@@ -12,7 +12,7 @@ fn waiting_requests_keep_their_order_and_only_quiet_ones_outlive_their_client() 
     cluster.nodes[1].kill().unwrap();
     let mut waiting = Vec::new();
     for entry in [0, 2] {
-        let (key, memcached) = (format!("{{a}}{entry}"), cluster.open(entry, "memcached-port"));
+        let (key, text_port) = (format!("{{a}}{entry}"), cluster.open(entry, "memcached-port"));
         // The clients that connect first send last.
         let mut clients: Vec<_> = (0..6).map(|_| cluster.connect(entry)).collect();
         let mut append = |length: usize| {
@@ -21,7 +21,7 @@ fn waiting_requests_keep_their_order_and_only_quiet_ones_outlive_their_client() 
             waiting.push((client, length));
         };
         let leave_after = |count, lines: String| {
-            cluster.forward(entry, count, || Client::to(memcached).send_bytes(lines));
+            cluster.forward(entry, count, || memcached(text_port).send_bytes(lines));
         };
         append(1);
         append(2);
@@ -35,7 +35,7 @@ fn waiting_requests_keep_their_order_and_only_quiet_ones_outlive_their_client() 
         cluster.forward(entry, 1, || _ = cluster.connect(entry).send(&unheard));
         append(3);
 
-        let (mut resp, mut text) = (cluster.connect(entry), Client::to(memcached));
+        let (mut resp, mut text) = (cluster.connect(entry), memcached(text_port));
         resp.send(&format!("SET {key} abandoned; INCR {{b}}{entry}"));
         text.send_bytes(format!("delete {key}\r\n"));
         [&resp.0, &text].iter().for_each(|it| it.socket().shutdown(Shutdown::Write).unwrap());
@@ -82,7 +82,7 @@ fn an_unanswered_write_spoils_no_other_request() {
         lose(&mut || _ = client.send("INCR a"));
         assert!(client.0.is_closed(), "no other write is at stake");
     }
-    let mut text = Client::to(cluster.open(0, "memcached-port"));
+    let mut text = memcached(cluster.open(0, "memcached-port"));
     lose(&mut || text.send_bytes("incr a 1\r\nincr b 1\r\n"));
     assert!(text.try_read_line().unwrap().starts_with("SERVER_ERROR UNCERTAIN "));
     assert_eq!(text.try_read_line().unwrap(), "3");

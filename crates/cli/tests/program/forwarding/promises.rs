@@ -10,7 +10,8 @@ const LOST: &str = "UNCERTAIN A primary was replaced";
 #[test]
 #[ignore = "needs several servers"]
 fn wait_vouches_for_no_write_of_a_replaced_primary() {
-    let (cluster, mut open) = one_shard(PATIENT);
+    // The former primary must keep its clients.
+    let (cluster, mut open) = one_shard(&[PATIENT, &["--forward-follow-primary", "no"]].concat());
     let mut confirmed = [0, 1, 2].map(|at| cluster.connect(at));
     let mut readers = [0, 1, 2].map(|at| cluster.connect(at));
     confirmed.iter_mut().for_each(|client| client.expect("SET a 1; WAIT 2 0", "OK; 2"));

@@ -2,7 +2,7 @@
 
 use larder_testing::{Peer, Reply, Setup, free_port};
 
-use super::{Cluster, Folder, PROGRAM, Plain, SLOT_OF_A, until};
+use super::{Cluster, Folder, HALVES, PROGRAM, Plain, SLOT_OF_A, until};
 use crate::harness::larder;
 use crate::harness::nodes::{ask_any, node};
 
@@ -88,11 +88,11 @@ fn every_node_answers_for_all_shards_on_both_ports() {
 #[test]
 #[ignore = "needs several servers"]
 fn no_key_is_missed_or_doubled_while_slots_move_and_shards_fail() {
-    let mut cluster = Cluster::of_two(1, &[]);
+    let mut cluster = Cluster::with_open_slots(&HALVES, 1, &[]);
     assert_eq!(cluster[0].ask(CREATE), "OK");
     fill(&mut cluster.connect(0));
     let mut clients = cluster.clients(0..3);
-    let migrate = |key: &str| format!("MIGRATE 127.0.0.1 {} k:{{a}}{key} 0 60000", cluster.first);
+    let migrate = |key: &str| cluster.migrate(&format!("k:{{a}}{key}"), 0);
     let set_slot =
         |how: &str, at| format!("CLUSTER SETSLOT {SLOT_OF_A} {how} {}", cluster[at].id());
     let mut steps = vec![(0, set_slot("IMPORTING", 1)), (1, set_slot("MIGRATING", 0))];

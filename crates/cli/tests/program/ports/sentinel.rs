@@ -139,7 +139,6 @@ fn timed_a_crash_costs_sentinel_clients_at_most_one_and_a_half_seconds() {
 
 fn crash_two_of_three_nodes(outage_max: Duration) {
     let mut nodes = start(larder().option("cluster-node-timeout", 15_000).cluster(1, 2));
-    until("keepers are on", || nodes[0].ask_any("CLUSTER KEEPERS ON") == "OK");
     until("all know that", || nodes.iter().all(|node| !node.ask("CLUSTER ROSTER").is_nil()));
     let mut listener = informed(nodes[1].port + SENTINEL, 2);
     listener.ask("SUBSCRIBE +switch-master");

@@ -180,7 +180,11 @@ fn trouble(mut turmoil: Turmoil, arena: &Arena, seed: u64, done: &AtomicBool) ->
 #[ignore = "a busy machine would cause failovers of its own"]
 async fn no_stale_value_is_ever_set() {
     let seed = seed("races");
-    let cluster = Setup::subject().option("cluster-node-timeout", 1000).cluster(3, 1).start();
+    let cluster = Setup::subject()
+        .option("cluster-node-timeout", 1000)
+        .cluster(3, 1)
+        .with_votes("keepers move slots only whole")
+        .start();
     let config = cluster[0].config();
     let arena = Arc::new(Arena::new(amount(2_000, 1_000_000)));
     let clients =

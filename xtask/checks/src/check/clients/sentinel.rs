@@ -36,7 +36,6 @@ pub fn with_failovers(subject: &str, check: Check) -> Result<String> {
     });
     let cluster = setup.try_start()?;
     let [first, second, survivor] = cluster.nodes.as_slice() else { bail!("three nodes") };
-    servers::eventually(|| Ok(first.try_ask("CLUSTER KEEPERS ON").map(drop)?))?;
     let ask = |line: &str| Client::try_to(survivor.port + FORWARD)?.try_ask(line);
     let await_writes = || {
         let before = ask("SCARD written")?.integer();

@@ -97,16 +97,13 @@ impl Site {
             folder: Folder::new("disaster"),
         };
         match shape {
-            Shape::Cluster(shards, replicas) => site.form_cluster(shards, replicas)?,
-            Shape::Keepers => site.form_cluster(1, 2)?,
+            Shape::Cluster(shards, replicas) => site.form_cluster(shards, replicas, false)?,
+            Shape::Keepers => site.form_cluster(1, 2, true)?,
             Shape::Pair | Shape::Watched => {
                 site.join("")?;
                 site.join(&format!("replicaof 127.0.0.1 {}", site.nodes[0].port))?;
                 site.take(Step::Synced(1))?;
             }
-        }
-        if shape == Shape::Keepers {
-            site.operate("keepers 127.0.0.1:@0 on")?;
         }
         site.operate("user set 127.0.0.1:@0 shop on >former ~* +@all")?;
         for (number, node) in site.nodes.iter().enumerate() {
@@ -219,10 +216,13 @@ impl Site {
         self.folder.path(&node.to_string())
     }
 
-    fn form_cluster(&mut self, shards: usize, replicas: usize) -> Result<()> {
+    fn form_cluster(&mut self, shards: usize, replicas: usize, has_keepers: bool) -> Result<()> {
         self.template = self.template.clone().cluster_enabled();
-        self.nodes =
-            self.template.clone().dir(&self.folder).cluster(shards, replicas).try_start()?.nodes;
+        let mut setup = self.template.clone().dir(&self.folder).cluster(shards, replicas);
+        if !has_keepers {
+            setup = setup.with_votes("both products are repaired by the same commands of Redis");
+        }
+        self.nodes = setup.try_start()?.nodes;
         for (number, node) in self.nodes.iter().enumerate() {
             self.setups.push(self.template.clone().dir(self.dir(number)).port(node.port));
             self.ids.push(node.try_ask("CLUSTER MYID")?.text());
