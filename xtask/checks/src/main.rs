@@ -1,6 +1,7 @@
 //! The command line of the checks. `cargo xtask check NAME` builds and runs this program.
 
 mod check;
+mod stage;
 mod volume;
 
 use anyhow::Result;

@@ -11,6 +11,7 @@ use crate::foreign::root;
 
 const PROGRAM: &str = "crates/cli";
 const CHECKS: &str = "xtask/checks/src/check/";
+const STAGE: &str = "xtask/checks/src/stage";
 /// Every crate is compiled according to these files.
 const BUILD_FILES: [&str; 4] = ["Cargo.lock", "Cargo.toml", "rust-toolchain.toml", ".cargo/"];
 /// The program contains these files, because `larder init` writes them.
@@ -117,7 +118,11 @@ impl Coverage {
         // In the module's own file, `super` leads to its siblings. In the files below it, `super` stays inside the module.
         let path = root().join(CHECKS).join(module);
         let own_file = fs::read_to_string(path.with_extension("rs"))?.replace("super::", "check::");
-        let code = own_file + &text_below(&path)?;
+        let mut code = own_file + &text_below(&path)?;
+        // The stage borrows parts of several checks, such as the disks that fail.
+        if code.contains("crate::stage::") {
+            code += &text_below(&root().join(STAGE))?;
+        }
         for statement in code.split(';').filter(|statement| statement.contains("check::")) {
             let words = statement.split(|it: char| !it.is_alphanumeric() && it != '_');
             for imported in words.filter(|word| modules.contains(*word)) {

@@ -1,24 +1,12 @@
 //! The swarm: rounds of real processes, each with a random set of features, clients and events, under one checker. A
-//! new feature joins by a row in `features`, `clients`, `events` or `refusals`.
+//! new feature joins by a row in the stage's `features`, `clients` or `events`, or in `refusals`.
 
-mod app;
-mod clients;
-mod events;
-mod features;
-mod ledger;
-mod node;
 mod plan;
+mod play;
 mod refusals;
-mod replies;
-mod round;
-mod settle;
-mod stage;
-mod tool;
-mod world;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -26,11 +14,16 @@ use larder_testing::PATIENCE;
 
 use super::expected::Expected;
 use crate::foreign;
-use node::Recipe;
+use crate::stage::clients::PROXY;
+use crate::stage::recipe::{Recipe, Route};
 use plan::{Coverage, Plan, Planner};
 
 /// A run for a duration fails if pairs have still not met after this many rounds.
 const ROUNDS_FOR_ALL_PAIRS: usize = 120;
+
+/// Options that keep rounds short, and keep the cluster from rearranging itself between two events.
+const OPTIONS: &str = "workers 1\ncluster-databases 4\ncluster-replica-validity-factor 1000\n\
+    cluster-allow-replica-migration no\ncluster-balance no";
 
 /// The rounds and phases in which each finding has appeared, by its name.
 type Findings = BTreeMap<&'static str, Vec<String>>;
@@ -115,10 +108,6 @@ fn play(
     let features: Vec<&str> = plan.features.0.iter().map(|it| it.row.name).collect();
     let events: Vec<&str> = plan.events.iter().map(|it| it.row.name).collect();
     println!("round {number}: {} | {}", features.join(" "), events.join(" "));
-    let name = format!("swarm/{}-{number}-{}", args.seed, std::process::id());
-    let folder = PathBuf::from(foreign::built(&name));
-    let _ = fs::remove_dir_all(&folder);
-    fs::create_dir_all(&folder)?;
     let faketime =
         plan.events.iter().any(|it| it.steps_clock).then(foreign::libfaketime).transpose()?;
     let shim = plan
@@ -127,9 +116,23 @@ fn play(
         .any(|it| it.breaks_disk)
         .then(crate::check::faults::control::build_shim)
         .transpose()?;
-    let recipe = Recipe { subject: subject.to_owned(), folder: folder.clone(), faketime, shim };
+    let recipe = Recipe {
+        features: plan.features.clone(),
+        route: if plan.cast().contains(&PROXY) { Route::Proxy } else { Route::Direct },
+        options: OPTIONS.to_owned(),
+        zones: 0,
+        // A stall of the machine can make a run fail, and every command is safe to run again.
+        tool_attempts: 5,
+        faketime,
+        shim,
+        patience: Duration::from_secs(args.patience),
+        vectors: args.vectors,
+        seed: plan.seed,
+        ..Recipe::deployed(subject, &format!("swarm-{}-{number}", args.seed))
+    };
+    let folder = recipe.folder.clone();
     let begun = Instant::now();
-    let report = round::play(plan, recipe, Duration::from_secs(args.patience), args.vectors)?;
+    let report = play::play(plan, recipe)?;
     let mut has_failed = false;
     for (phase, finding) in &report.findings {
         let is_expected = expected.description(finding.name).is_some();
@@ -137,10 +140,7 @@ fn play(
         findings.entry(finding.name).or_default().push(format!("round {number} ({phase})"));
         has_failed |= !is_expected;
     }
-    let stalls = report.excused.map_or(String::new(), |phase| {
-        format!("; a failover beside a stalled node excuses the loss of recent writes at {phase}")
-    });
-    println!("  {:.0} s{stalls}", begun.elapsed().as_secs_f64());
+    println!("  {:.0} s", begun.elapsed().as_secs_f64());
     if has_failed {
         let lists = [("with", &args.with), ("without", &args.without)];
         let lists = lists.iter().filter(|(_, names)| !names.is_empty());

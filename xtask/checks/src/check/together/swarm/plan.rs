@@ -7,10 +7,10 @@ use std::ops::Range;
 use anyhow::{Context, Result, ensure};
 use larder_base::Rng;
 
-use super::clients::{CLIENTS, ClientRow};
-use super::events::{EVENTS, Event};
-use super::features::{FEATURES, Features, Row, TOPOLOGY};
 use super::refusals::REFUSALS;
+use crate::stage::clients::{CLIENTS, ClientRow};
+use crate::stage::events::{EVENTS, Event};
+use crate::stage::features::{FEATURES, Features, Row, TOPOLOGY};
 
 const FEATURE_ROWS: Range<usize> = 0..FEATURES.len();
 const CLIENT_ROWS: Range<usize> = FEATURE_ROWS.end..FEATURE_ROWS.end + CLIENTS.len();

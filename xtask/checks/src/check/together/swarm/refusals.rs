@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 
-use super::features::{KEEPERS, LONE, NO_LOSS, REGIONS, UNSHARDED};
-use super::stage::{HOME, Pace};
-use super::world::World;
+use crate::stage::features::{LONE, NO_LOSS, REGIONS, UNSHARDED, VOTES};
+use crate::stage::shared::{HOME, Pace};
+use crate::stage::world::World;
 
 /// A feature, and the rows that cannot be had with it.
 pub struct Refusal {
@@ -23,9 +23,9 @@ pub const REFUSALS: &[Refusal] = &[
         feature: LONE,
         reason: "cluster mode",
         rows: &[
-            (KEEPERS, "cluster keepers SEED on"),
+            (VOTES, "cluster keepers SEED off"),
             (NO_LOSS, "cluster no-loss SEED on"),
-            ("cluster-keepers", "cluster keepers SEED off"),
+            ("cluster-keepers", "cluster keepers SEED on"),
             ("cluster-no-loss", "cluster no-loss SEED off"),
             ("cluster-add", "cluster add SEED SEED"),
             ("cluster-remove", "cluster remove SEED SEED"),

@@ -1,0 +1,50 @@
+//! Turns empty nodes into the deployment that a recipe describes.
+
+use anyhow::Result;
+
+use super::features::{NO_LOSS, ONE_SHARD, UNSHARDED, VOTES};
+use super::node::Node;
+use super::recipe::Route;
+use super::shared::HOME;
+use super::world::{World, addresses};
+
+/// The nodes that can join behind HAProxy.
+const RESERVED_NODES: usize = 2;
+
+impl World {
+    /// Starts the home site and its entrance, and waits until it is whole.
+    pub fn form(&mut self) -> Result<()> {
+        if self.features.has(ONE_SHARD) {
+            self.form_cluster(1, 2)
+        } else if self.is_cluster(HOME) {
+            self.form_cluster(3, 1)
+        } else {
+            let primary = self.add_nodes(HOME, 2)?[0];
+            self.appoint(primary)?;
+            self.heal().map(drop)
+        }
+    }
+
+    /// Makes the home site a new cluster of this shape. Its former nodes end.
+    pub fn form_cluster(&mut self, shards: usize, replicas: usize) -> Result<()> {
+        self.sites.get_mut(HOME).into_iter().for_each(Vec::clear);
+        let nodes = addresses(&self.add_nodes(HOME, shards * (1 + replicas))?, " ");
+        // Without a file, `apply` knows only the default way to fail over.
+        let command = match (self.features.has(NO_LOSS), self.features.has(VOTES)) {
+            (true, _) => "create --no-loss".to_owned(),
+            (false, true) => "create --no-keepers".to_owned(),
+            (false, false) => format!("apply --shards {shards}"),
+        };
+        self.tool(&format!("cluster {command} {nodes} --replicas {replicas} --allow-risk"))?;
+        self.stage.state().is_no_loss = self.features.has(NO_LOSS);
+        if self.features.has(UNSHARDED) {
+            self.tool(&format!("cluster database unshard {} 0", self.address(HOME)))?;
+        }
+        self.publish();
+        self.heal()?;
+        if self.recipe.route == Route::Haproxy {
+            self.reserved_ports = (0..RESERVED_NODES).map(|_| Node::free_ports()).collect();
+        }
+        self.open_entrance()
+    }
+}
