@@ -1,41 +1,28 @@
-//! Kills the primary of a shard under load and starts it again after a random delay, with full, older or no data. One client
-//! increments and reads a counter at both nodes of the shard in turn. The counter must never fall behind what the replica had at
-//! the crash, or behind what any node has answered since.
+//! Kills the primary of a shard under load, and starts it again after a random delay, with full, older or no data. No
+//! acknowledged write may be lost, and neither node of the shard may answer with an older value at any moment.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use anyhow::{Context, Result};
+use larder_checks::Subject;
 
-use anyhow::{Context, Result, anyhow, ensure};
-use larder_base::Rng;
-use larder_checks::servers::{KEY, NODE_TIMEOUT_MS};
-use larder_checks::{Subject, servers};
-use larder_testing::{Client, Cluster, Folder, PATIENCE, Patience, Reply, Server};
+use crate::stage::app::App;
+use crate::stage::clients::Workload;
+use crate::stage::clients::counters::Counters;
+use crate::stage::ledger::{Outcome, Promise, Tally};
+use crate::stage::node::Node;
+use crate::stage::recipe::Recipe;
+use crate::stage::replies::number;
+use crate::stage::round::{Actor, Round};
+use crate::stage::shared::{HOME, NODE_TIMEOUT, Port, nap};
+use crate::stage::world::{Shard, World};
 
-/// The two nodes of the shard that [`KEY`] is in.
-const SHARD: [usize; 2] = [2, 5];
-/// So many writes are on their way when the primary is killed.
-const WRITES_IN_FLIGHT: usize = 200;
+/// The primary that owns this key is killed.
+const KEY: &str = "l:{a}at-each-node";
 
-/// What the primary finds on its disk.
-#[derive(Clone, Copy, Debug)]
-enum Files {
-    Full,
-    Older,
-    None,
-}
+type Damage = fn(&Node) -> Result<()>;
 
-/// What the client has been promised.
-#[derive(Default)]
-struct Ledger {
-    /// No answer may be below this.
-    floor: i64,
-    writes: u64,
-    reads: u64,
-    violation: Option<String>,
-}
+/// What the primary finds on its disk, in turn.
+const FILES: [(&str, Damage); 3] =
+    [("full", |_| Ok(())), ("older", Node::rewind_aof), ("no", Node::lose_data)];
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -43,159 +30,90 @@ pub struct Args {
     subject: Subject,
     /// The number of restarts.
     #[arg(long, default_value_t = 6)]
-    rounds: u64,
+    rounds: usize,
     /// The seed of the random choices.
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }
 
-/// Runs it: `--rounds N`, `--seed S`.
+/// Runs it.
 pub fn run(args: &Args) -> Result<()> {
-    let (rounds, mut rng) = (args.rounds, Rng::new(args.seed));
-    let setup = servers::setup(&args.subject.tested()).option("appendonly", "yes");
-    let mut cluster = servers::impatient_cluster(setup)?;
-    let ([one, other], ports) = (SHARD, SHARD.map(|node| cluster[node].port));
-    let (ledger, ends) = (Mutex::new(Ledger::default()), AtomicBool::new(false));
-    std::thread::scope(|scope| {
-        scope.spawn(|| load(ports, &ledger, &ends));
-        let kinds = [Files::Full, Files::Older, Files::None].into_iter().cycle();
-        let result = (1..=rounds).zip(kinds).try_for_each(|(round, files)| {
-            let delay = Duration::from_millis(rng.below(2 * NODE_TIMEOUT_MS));
-            let what = format!("round {round}, {files:?} data, back after {delay:?}");
-            let (primary, replica) =
-                if is_primary(&cluster[one])? { (one, other) } else { (other, one) };
-            restart(&mut cluster, primary, replica, files, delay, &ledger).context(what.clone())?;
-            let outcome = if is_primary(&cluster[primary])? { "primary again" } else { "replaced" };
-            println!("{what}: {outcome}");
-            anyhow::Ok(())
-        });
-        ends.store(true, Ordering::Release);
-        result
-    })?;
-    let ledger = lock(&ledger);
-    println!("{} writes and {} reads: none lost, none stale", ledger.writes, ledger.reads);
-    Ok(())
-}
-
-fn restart(
-    cluster: &mut Cluster,
-    primary: usize,
-    replica: usize,
-    files: Files,
-    delay: Duration,
-    ledger: &Mutex<Ledger>,
-) -> Result<()> {
-    let (folder, older) = (aof_folder(&cluster[primary])?, Folder::new("restarts"));
-    copy_files(&folder, &older.0)?;
-    await_writes(ledger)?;
-    {
-        let mut ledger = lock(ledger);
-        let increments = vec![vec![b"INCR".to_vec(), KEY.into()]; WRITES_IN_FLIGHT];
-        let mut client = cluster[primary].try_connect()?;
-        client.try_send_all(&increments)?;
-        cluster[primary].signal("-KILL")?;
-        cluster[primary].wait()?;
-        // Replication is asynchronous: what the replica has not received may be lost.
-        ledger.floor = last_replicated(&cluster[replica])?;
-    }
-    if !matches!(files, Files::Full) {
-        fs::remove_dir_all(&folder)?;
-    }
-    if matches!(files, Files::Older) {
-        copy_files(&older.0, &folder)?;
-    }
-    std::thread::sleep(delay);
-    cluster[primary].start_again()?;
-    servers::wait_until_whole(cluster)?;
-    await_writes(ledger)
-}
-
-fn is_primary(node: &Server) -> Result<bool> {
-    Ok(node.try_ask("INFO replication")?.contains("role:master"))
-}
-
-/// The folder of a node's AOF, once no rewrite changes its files.
-fn aof_folder(node: &Server) -> Result<PathBuf> {
-    let (mut client, mut patience) = (node.try_connect()?, Patience::of(PATIENCE));
-    let idle = ["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"];
-    loop {
-        let info = client.try_ask("INFO persistence")?.text();
-        if idle.iter().all(|field| info.contains(field)) {
-            break;
+    let recipe = Recipe {
+        options: format!("cluster-node-timeout {}", NODE_TIMEOUT.as_millis()),
+        seed: args.seed,
+        ..Recipe::deployed(&args.subject.tested(), "restarts")
+    };
+    crate::stage::play(recipe, |world| {
+        let client = Box::new(AtEachNode { nodes: shard(world)?.nodes(), ..Default::default() });
+        let direct = Actor { name: "at-each-node", client, ports: vec![Port::Usual] };
+        let client = Counters::boxed("proxied".to_owned());
+        let proxied = Actor { name: "proxied", client, ports: vec![Port::Entrance] };
+        let mut round = Round::new(vec![direct, proxied]);
+        for (files, damage) in FILES.into_iter().cycle().take(args.rounds) {
+            let delay = world.rng.below(NODE_TIMEOUT.as_millis() as u64);
+            // Each restart stands for itself, however many there are.
+            round.has_excused = false;
+            let name = format!("{files} data, back after {delay} ms");
+            round.phase(world, &name, |world| restart(world, damage, delay))?;
         }
-        ensure!(patience.nap(Duration::from_millis(20)), "the AOF rewrite does not end");
-    }
-    Ok(node.path("appendonlydir"))
+        Ok(())
+    })
 }
 
-fn copy_files(from: &Path, to: &Path) -> Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        fs::copy(entry.path(), to.join(entry.file_name()))?;
-    }
-    Ok(())
+fn shard(world: &mut World) -> Result<Shard> {
+    world.eventually("not-served", |world| {
+        let owns_key = |shard: &Shard| world.ask(shard.primary, &format!("EXISTS {KEY}")).is_ok();
+        world.shards(HOME)?.into_iter().find(owns_key).context("no shard serves the key")
+    })
 }
 
-/// The counter on a replica that has applied all that its dead primary had sent.
-fn last_replicated(replica: &Server) -> Result<i64> {
-    let (mut client, mut patience) = (replica.try_connect()?, Patience::of(PATIENCE));
-    client.try_ask("READONLY")?;
-    loop {
-        if !client.try_ask("INFO replication")?.contains("master_link_status:up")
-            && let value @ Reply::Bulk(_) = client.try_ask_any(["GET", KEY])?
-        {
-            return Ok(value.text().parse()?);
+fn restart(world: &mut World, damage: Damage, delay_ms: u64) -> Result<()> {
+    let primary = shard(world)?.primary;
+    world.pause(&[primary])?;
+    world.node(primary)?.copy_aof()?;
+    world.resume(&[primary])?;
+    world.damage.has_crashed = true;
+    world.kill_in_a_rush(primary)?;
+    damage(world.node(primary)?)?;
+    nap(delay_ms);
+    world.start(&[primary])
+}
+
+/// Reads and increments one counter at the nodes of its shard in turn, whichever is the primary.
+#[derive(Default)]
+struct AtEachNode {
+    nodes: Vec<u16>,
+    tally: Tally,
+    /// An answer of this phase that lacked an acknowledged increment.
+    stale: Option<String>,
+}
+
+impl Workload for AtEachNode {
+    fn step(&mut self, app: &mut App<'_>) {
+        for node in &self.nodes {
+            for (command, amount) in [("GET", 0), ("INCR", 1)] {
+                let outcome = app.run_at(*node, &format!("{command} {KEY}"));
+                self.tally.record(&outcome, amount);
+                let Outcome::Done(reply) = outcome else { continue };
+                let least = self.tally.least();
+                if number(&reply).unwrap_or(0) < least {
+                    self.stale.get_or_insert(format!("{command} on {node}: {reply}, not {least}"));
+                }
+            }
         }
-        ensure!(patience.nap(Duration::from_millis(1)), "the replica does not serve the counter");
+        nap(1);
     }
-}
 
-/// Waits until the client has written some more, and fails if it has seen a violation.
-fn await_writes(ledger: &Mutex<Ledger>) -> Result<()> {
-    let (enough, mut patience) = (lock(ledger).writes + 100, Patience::of(PATIENCE));
-    while lock(ledger).writes < enough {
-        ensure!(patience.nap(Duration::from_millis(10)), "the shard takes no writes");
+    fn naps(&self) -> bool {
+        false
     }
-    lock(ledger).violation.take().map_or(Ok(()), |violation| Err(anyhow!(violation)))
-}
 
-/// Reads and writes at both nodes in turn, whichever is the primary.
-fn load(ports: [u16; 2], ledger: &Mutex<Ledger>, ends: &AtomicBool) {
-    let mut clients = ports.map(|port| (port, None));
-    while !ends.load(Ordering::Acquire) {
-        for (port, client) in &mut clients {
-            let connection = client.take().map_or_else(|| Client::try_to(*port), Ok);
-            // A node that is down is tried again in the next turn.
-            *client = connection.ok().and_then(|client| exchange(client, &mut lock(ledger)).ok());
+    fn audit(&mut self, app: &mut App<'_>, promise: &Promise) -> Result<()> {
+        let value = number(&app.insist(HOME, KEY, &format!("GET {KEY}"))?).unwrap_or(0);
+        app.note(self.tally.audit(KEY, value, promise.local));
+        if let Some(text) = self.stale.take().filter(|_| promise.is_current) {
+            app.stage.report("stale-read", text);
         }
-        std::thread::sleep(Duration::from_millis(1));
+        Ok(())
     }
-}
-
-fn exchange(mut client: Client, ledger: &mut Ledger) -> Result<Client> {
-    let read = client.try_ask_any(["GET", KEY])?;
-    if !matches!(read, Reply::Error(_)) {
-        ledger.reads += 1;
-        ledger.check("GET", read.text().parse().unwrap_or(0), ledger.floor);
-    }
-    if let Reply::Integer(value) = client.try_ask_any(["INCR", KEY])? {
-        ledger.writes += 1;
-        ledger.check("INCR", value, ledger.floor + 1);
-    }
-    Ok(client)
-}
-
-impl Ledger {
-    fn check(&mut self, command: &str, value: i64, least: i64) {
-        if value < least {
-            self.violation
-                .get_or_insert(format!("{command} answered {value}, not {least} or more"));
-        }
-        self.floor = value;
-    }
-}
-
-fn lock(ledger: &Mutex<Ledger>) -> MutexGuard<'_, Ledger> {
-    ledger.lock().unwrap_or_else(PoisonError::into_inner)
 }
