@@ -22,8 +22,9 @@ use larder_base::Slot;
 use larder_checks::servers::eventually;
 use larder_testing::{Client, Server, free_port};
 
-use super::site::Site;
 use crate::foreign::{self, root};
+use crate::stage::shared::{HOME, Port};
+use crate::stage::world::World;
 
 pub const LIBRARIES: [&str; 4] = ["redis-py", "ioredis", "node-redis", "redis-rb"];
 /// The increments of one round, which are under way together.
@@ -72,7 +73,7 @@ pub struct Application {
 }
 
 impl Application {
-    pub fn start(site: &Site, library: &str, route: Route, pause_ms: u64) -> Result<Application> {
+    pub fn start(world: &World, library: &str, route: Route, pause_ms: u64) -> Result<Application> {
         let scripts = root().join("tests/clients");
         let (program, script) = match library {
             "redis-py" => (foreign::python(foreign::REDIS_PY)?, scripts.join("python/endpoint.py")),
@@ -80,11 +81,14 @@ impl Application {
             _ => ("node".into(), foreign::node_clients()?.join("endpoint.mjs")),
         };
         let (route, ports) = match route {
-            Route::Haproxy => ("haproxy", vec![site.proxy.port]),
-            Route::Sentinel => ("sentinel", site.sentinel_ports()),
+            Route::Haproxy => ("haproxy", vec![world.stage.entrance]),
+            Route::Sentinel => (
+                "sentinel",
+                world.ports(HOME).iter().map(|node| Port::Sentinel.of(*node)).collect(),
+            ),
         };
         let name = format!("{library}-{route}");
-        let (path, mut command) = (site.folder.path(&name), Command::new(program));
+        let (path, mut command) = (world.recipe.folder.join(&name), Command::new(program));
         command.arg(script).args([&name, route, &pause_ms.to_string()]);
         command.args(ports.iter().map(u16::to_string)).stdout(File::create(&path)?);
         Ok(Application {
@@ -108,9 +112,8 @@ impl Application {
     }
 
     /// Waits until all jobs have caught up after an event, and checks what they have reported since the last one.
-    pub fn audit(&mut self, site: &Site, impact: &Impact) -> Result<()> {
-        let mut client = site.connect()?;
-        let lines = self.catch_up(&mut client)?;
+    pub fn audit(&mut self, client: &mut Client, impact: &Impact) -> Result<()> {
+        let lines = self.catch_up(client)?;
         let kill = std::mem::take(&mut self.kill);
         let (mut jobs, mut counts) = (Vec::new(), Vec::new());
         for line in lines.lines() {
@@ -124,7 +127,7 @@ impl Application {
             }
         }
         self.check_jobs(&jobs, under_way(&lines, &kill, "pop ", 1), impact)?;
-        self.check_counts(&mut client, &counts, under_way(&lines, &kill, "count ", ROUND), impact)
+        self.check_counts(client, &counts, under_way(&lines, &kill, "count ", ROUND), impact)
     }
 
     pub fn report(&self) {

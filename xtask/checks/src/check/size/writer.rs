@@ -9,6 +9,8 @@ use anyhow::{Result, anyhow};
 use larder_base::rng::Rng;
 use larder_testing::Client;
 
+use crate::stage::shared::{Port, Stage};
+
 pub const VALUE_BYTES: usize = 1000;
 const BATCH: usize = 100;
 const BATCH_BYTES: u64 = (BATCH * VALUE_BYTES) as u64;
@@ -20,13 +22,13 @@ pub fn fill(client: &mut Client, bytes: u64) -> Result<()> {
     (0..bytes.div_ceil(BATCH_BYTES)).try_for_each(|_| write_batch(client))
 }
 
-/// Writes steadily to any of these ports while something happens. Returns the bytes that were acknowledged.
-pub fn during(ports: &[u16], scene: impl FnOnce() -> Result<()>) -> Result<u64> {
+/// Writes steadily through the proxy while something happens. Returns the bytes that were acknowledged.
+pub fn during(stage: &Stage, scene: impl FnOnce() -> Result<()>) -> Result<u64> {
     let is_over = AtomicBool::new(false);
     let write = || {
         let (mut written, mut client, mut due) = (0, None, Instant::now());
         while !is_over.load(Ordering::Relaxed) {
-            client = client.or_else(|| ports.iter().find_map(|port| Client::try_to(*port).ok()));
+            client = client.or_else(|| stage.admin_at(0, Port::Entrance).ok());
             client.take_if(|client| write_batch(client).is_err());
             written += if client.is_some() { BATCH_BYTES } else { 0 };
             due += PERIOD;
