@@ -1,13 +1,14 @@
 //! `cargo xtask tidy`: what the compiler does not check of our habits, read from the text: the head of each file, the
 //! lengths of files and functions, where `unsafe` stands, which crate uses which, and the layers of `server`.
 //! ARCHITECTURE.md is the source of the last three. It also refuses comparisons with the names of commands,
-//! and clocks that the server reads past `system::clock`. It runs no program but git.
+//! clocks that the server reads past `system::clock`, and further packed `let`s. It runs no program but git.
 
 mod circles;
 mod clocks;
 mod command_names;
 mod data_files;
 mod layers;
+mod packed_lets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -50,6 +51,7 @@ pub fn run() -> Result<()> {
     wrong.extend(edges(&architecture)?);
     wrong.extend(circles::check(&files)?);
     wrong.extend(clocks::check(&files));
+    wrong.extend(packed_lets::check(&files)?);
     wrong.extend(data_files::check(&files));
     wrong.extend(layers::check(&architecture, &files));
     let commands = std::fs::read_to_string(root().join(command_names::TABLE))?;
