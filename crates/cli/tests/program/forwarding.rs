@@ -38,6 +38,11 @@ const HALVES: [&str; 2] = ["0 8191", "8192 16383"];
 /// Options with which a busy machine causes no failover.
 const PATIENT: &[&str] = &["--cluster-node-timeout", "60000"];
 
+/// Options with which only the test promotes a replica. Keepers let even a forced failover wait for the old primary's lease, so
+/// the node timeout stays short.
+const BY_HAND: &[&str] =
+    &["--cluster-replica-no-failover", "yes", "--cluster-require-full-coverage", "no"];
+
 /// Nodes with a forwarding port each.
 struct Cluster {
     nodes: Vec<Server>,
@@ -115,11 +120,20 @@ impl Cluster {
     /// Makes a replica the primary, in a planned failover.
     fn promote(&self, at: u16) {
         settled(&self.nodes);
+        self.fail_over(at, "CLUSTER FAILOVER");
+    }
+
+    /// Makes a replica the primary in place of one that does not answer.
+    fn take_over(&self, at: u16) {
+        self.fail_over(at, "CLUSTER FAILOVER TAKEOVER");
+    }
+
+    fn fail_over(&self, at: u16, command: &str) {
         let mut asked: Option<Instant> = None;
         until("it takes over", || {
             // An attempt is given up after five seconds.
             if asked.is_none_or(|at| at.elapsed().as_secs() > 5)
-                && self[at].ask_any("CLUSTER FAILOVER") == "OK"
+                && self[at].ask_any(command) == "OK"
             {
                 asked = Some(Instant::now());
             }

@@ -274,7 +274,12 @@ fn function_stats_names_a_function_that_runs() {
 fn a_primary_with_long_work_still_votes_in_a_failover() {
     let options =
         ["--workers", "2", "--cluster-node-timeout", "5000", "--busy-reply-threshold", "0"];
-    let mut cluster = larder().args(&options).cluster(3, 0).replica_of(2).start();
+    let mut cluster = larder()
+        .args(&options)
+        .cluster(3, 0)
+        .replica_of(2)
+        .with_votes("the busy primary must be a voter")
+        .start();
     let mut running = cluster[0].connect();
     running.send(["EVAL", "while true do end", "0"]);
     until("it runs", || cluster[0].figure("long_requests_running") == 1);

@@ -6,7 +6,7 @@ use larder_testing::{Folder, Peer, Server, Setup, free_ports, until};
 
 use crate::harness::larder;
 use crate::harness::memcached::Memcached;
-use crate::harness::nodes::{ask, ask_any, id_of, join};
+use crate::harness::nodes::{ask, ask_any, halves, id_of};
 
 /// Stores items in each way that reaches the journal differently. All keys have the tag given.
 fn store(client: &mut Memcached, tag: &str) {
@@ -110,7 +110,7 @@ fn replicate_to_larder_and(others: &[Setup]) {
 #[ignore = "needs several servers"]
 fn any_node_of_a_cluster_serves_any_key_through_moves_and_a_failover() {
     let (folder, first) = (Folder::new("memcached-cluster"), free_ports(3));
-    let nodes = join(&folder, first, 3);
+    let nodes = halves(&folder, first, 3).with_votes("keepers move slots only whole").start().nodes;
     let mut clients: Vec<Memcached> = nodes.iter().map(Memcached::of).collect();
     let ids = [first, first + 1].map(id_of);
     assert_eq!(ask(first + 2, format!("CLUSTER REPLICATE {}", ids[1])), "OK");

@@ -14,9 +14,10 @@ const KEY: &str = "b";
 /// So long that no failover in a test is the result of a timeout.
 const NEVER: &str = "600000";
 
-/// Three primaries, and replicas of the first.
+/// Three primaries, and replicas of the first. A fifth node keeps the keepers' majority while the first shard is down.
 struct Cluster {
     nodes: Vec<Server>,
+    replicas: usize,
 }
 
 impl Cluster {
@@ -26,13 +27,16 @@ impl Cluster {
         for (number, program) in (3..).zip(replicas) {
             setup = setup.replica_of(0).node(number, |node| node.program(program));
         }
-        Cluster { nodes: setup.start().nodes }
+        if replicas == [PROGRAM] {
+            setup = setup.replica_of(1);
+        }
+        Cluster { nodes: setup.start().nodes, replicas: replicas.len() }
     }
 
     /// Writes the key, and waits until all replicas have it.
     fn set(&self, value: &str) {
         let mut client = self[0].connect();
-        let replicas = (self.nodes.len() - 3).to_string();
+        let replicas = self.replicas.to_string();
         until("the replicas have the write", || {
             client.ask_any(format!("SET {KEY} {value}")) == "OK"
                 && client.ask_any(format!("WAIT {replicas} 200")) == replicas.as_str()

@@ -3,7 +3,7 @@
 use larder_testing::{Client, Folder, Peer, free_ports, until};
 
 use crate::harness::larder;
-use crate::harness::nodes::{ask, ask_any, ask_error, id_of, join, node};
+use crate::harness::nodes::{ask, ask_any, ask_error, halves, id_of, join, node};
 use crate::whole_slots::{begin, newest, wait_for_end};
 
 /// Makes a node the replica of another, and waits until it is online.
@@ -74,7 +74,8 @@ fn a_source_resumes_its_writes_when_the_target_dies_in_the_last_step() {
 #[ignore = "needs several servers"]
 fn a_source_that_gives_its_last_slots_to_an_empty_node_becomes_its_replica() {
     let (folder, source) = (Folder::new("move-last"), free_ports(3));
-    let (_nodes, target) = (join(&folder, source, 3), source + 2);
+    let setup = halves(&folder, source, 3).with_votes("with keepers it stays an empty primary");
+    let (_nodes, target) = (setup.start(), source + 2);
     assert_eq!(ask(source, "SET b 1"), "OK");
     begin(source, "0 8191", target);
     assert_eq!(wait_for_end(target).0, "success");
@@ -106,7 +107,8 @@ fn a_move_waits_for_the_replica_of_the_target() {
 #[ignore = "needs several servers"]
 fn migrate_keeps_a_key_until_the_replica_of_the_target_has_it() {
     let (folder, source) = (Folder::new("migrate-replica"), free_ports(3));
-    let (_nodes, target, replica) = (join(&folder, source, 3), source + 1, source + 2);
+    let _nodes = halves(&folder, source, 3).with_votes("keepers move slots only whole").start();
+    let (target, replica) = (source + 1, source + 2);
     replicate(replica, target);
     assert_eq!(ask(source, "SET b 1"), "OK");
     open_slot(source, target);

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use larder_testing::{Client, Folder, Peer, Server, Setup, free_ports, until};
+use larder_testing::{Client, ClusterSetup, Folder, Peer, Server, Setup, free_ports, until};
 
 use crate::addresses::start_node;
 use crate::harness::larder;
@@ -47,11 +47,11 @@ fn create(
     first: u16,
     count: usize,
     own: impl Fn(usize, Setup) -> Setup,
-) -> Vec<Server> {
+) -> ClusterSetup {
     let setup =
         (3..count).fold(larder().args(&FAST).cluster(3, 0), |setup, at| setup.replica_of(at % 3));
     let mut ports = first..;
-    setup.each(|at, node| own(at, placed(node, folder, ports.next().unwrap()))).start().nodes
+    setup.each(|at, node| own(at, placed(node, folder, ports.next().unwrap())))
 }
 
 fn start_with_seeds(folder: &Folder, port: u16, seeds: &str, secret: &str) -> Server {
@@ -72,7 +72,7 @@ fn a_cluster_finds_itself_at_new_addresses_and_replaces_a_node_that_lost_its_fil
     let (folder, old) = (Folder::new("seeds"), free_ports(8));
     let (new, seeds) = (old + 4, seeds(old, 8));
     let start = |port| start_with_seeds(&folder, port, &seeds, SECRET);
-    let nodes = create(&folder, old, 4, |_, node| with_seeds(node, &seeds, SECRET));
+    let nodes = create(&folder, old, 4, |_, node| with_seeds(node, &seeds, SECRET)).start().nodes;
     // The key is in slot 3300, on the first node.
     assert_eq!(ask(old, "SET b kept"), "OK");
     for mut node in nodes.into_iter().rev() {
@@ -143,6 +143,9 @@ fn lopsided(folder: &Folder, first: u16) -> Vec<Server> {
         node.option("availability-zone", ["b", "a", "b", "c"][at])
             .option("cluster-balance-delay", 3_600_000)
     })
+    .with_votes("only there does the zone of the primaries decide about the majority")
+    .start()
+    .nodes
 }
 
 #[test]

@@ -231,7 +231,8 @@ fn clients_keep_no_command_of_the_operator_out() {
 fn a_move_that_the_replication_user_may_not_make_is_found_in_the_plan() {
     let lines = "user copier on >pw +psync +replconf +ping\nmasteruser copier\nmasterauth pw";
     let cluster = Operated::start("aaaa", lines);
-    cluster.expect("create @0 @1 @2 --replicas 0 --yes", 0, &[]);
+    // Only without keepers can the tool fall back to moves key by key.
+    cluster.expect("create @0 @1 @2 --replicas 0 --no-keepers --yes", 0, &[]);
     let missing = "The replication user copier lacks the right +cluster|syncslots";
     cluster.expect("add @0 @3 --dry-run", 0, &[missing, "key by key"]);
     cluster.expect("keepers @0 on --yes", 0, &[]);

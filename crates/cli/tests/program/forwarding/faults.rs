@@ -166,7 +166,7 @@ fn a_failover_delays_reads_and_closes_the_client_of_an_unanswered_write() {
     reader.send("GET a; GET b");
     writer.send("GET b; INCR a; GET b");
     other.expect("GET b", "2");
-    assert_eq!(cluster[2].ask("CLUSTER FAILOVER TAKEOVER"), "OK");
+    cluster.take_over(2);
     until("the replica serves", || {
         cluster[0].ask_any("GET a").text().ends_with(&(cluster.first + 2).to_string())
     });

@@ -202,7 +202,7 @@ fn messages_keep_their_order_while_a_failed_primary_is_replaced() {
     cluster.forward(0, 1, || _ = first.send("PUBLISH news 1"));
     until("it has failed", || cluster[0].ask("CLUSTER INFO").contains("slots_fail:8192"));
     cluster.forward(0, 1, || _ = second.send("PUBLISH news 2"));
-    cluster[3].ask("CLUSTER FAILOVER TAKEOVER");
+    cluster.take_over(3);
     assert_eq!([listener.next(), listener.next()], ["[message news 1]", "[message news 2]"]);
 }
 

@@ -2,13 +2,13 @@
 
 use std::net::Shutdown;
 
-use super::{Cluster, PATIENT, memcached, until};
+use super::{BY_HAND, Cluster, PATIENT, memcached, until};
 
 /// Node 0 forwards to the new owner, and node 2 becomes it.
 #[test]
 #[ignore = "needs several servers"]
 fn waiting_requests_keep_their_order_and_only_quiet_ones_outlive_their_client() {
-    let mut cluster = Cluster::of_two(1, PATIENT);
+    let mut cluster = Cluster::of_two(1, BY_HAND);
     cluster.nodes[1].kill().unwrap();
     let mut waiting = Vec::new();
     for entry in [0, 2] {
@@ -45,7 +45,7 @@ fn waiting_requests_keep_their_order_and_only_quiet_ones_outlive_their_client() 
     }
     let mut late = cluster.connect(2);
     late.ask("PING");
-    cluster[2].ask("CLUSTER FAILOVER TAKEOVER");
+    cluster.take_over(2);
     late.expect("APPEND {a}2 x", "4");
     for (mut client, length) in waiting {
         assert_eq!(client.next(), length.to_string());

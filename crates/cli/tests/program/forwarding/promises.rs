@@ -3,7 +3,7 @@
 use larder_testing::{settled, until};
 
 use super::one_server::one_shard;
-use super::{Cluster, PATIENT};
+use super::{BY_HAND, Cluster, PATIENT};
 
 const LOST: &str = "UNCERTAIN A primary was replaced";
 
@@ -34,11 +34,11 @@ fn wait_vouches_for_no_write_of_a_replaced_primary() {
 #[test]
 #[ignore = "needs several servers"]
 fn wait_fails_if_the_primary_is_replaced_while_it_waits_for_one() {
-    let (mut cluster, [_, mut client, _]) = one_shard(PATIENT);
+    let (mut cluster, [_, mut client, _]) = one_shard(BY_HAND);
     client.ask("SET a 1");
     cluster.nodes[0].kill().unwrap();
     client.send("WAIT 1 0");
-    cluster[2].ask("CLUSTER FAILOVER TAKEOVER");
+    cluster.take_over(2);
     let reply = client.0.try_read_any();
     assert!(reply.as_ref().ok().is_none_or(|reply| reply.contains(LOST)), "{reply:?}");
 }

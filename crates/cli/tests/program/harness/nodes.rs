@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use larder_testing::{Client, ClusterClient, Folder, Reply, Request, Server, Setup};
+use larder_testing::{Client, ClusterClient, ClusterSetup, Folder, Reply, Request, Server, Setup};
 
 use crate::harness::larder;
 
@@ -21,9 +21,14 @@ pub fn node(folder: &Folder, port: u16) -> Server {
 /// Two such primaries with half of the slots each, on the first ports, and empty nodes.
 #[track_caller]
 pub fn join(folder: &Folder, first: u16, count: u16) -> Vec<Server> {
+    halves(folder, first, count).start().nodes
+}
+
+/// The same, before it starts.
+pub fn halves(folder: &Folder, first: u16, count: u16) -> ClusterSetup {
     let cluster = (2..count).fold(durable().cluster(2, 0), |cluster, _| cluster.primary(""));
     let mut ports = first..;
-    cluster.each(|_, node| placed(node, folder, ports.next().unwrap())).start().nodes
+    cluster.each(|_, node| placed(node, folder, ports.next().unwrap()))
 }
 
 fn durable() -> Setup {
