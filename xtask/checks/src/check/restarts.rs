@@ -1,4 +1,4 @@
-//! Kills the primary of a shard under load, and starts it again after a random delay, with full, older or no data. No
+//! Kills the primary of a shard under load, and starts it again at once or after a random delay, with full, older or no data. No
 //! acknowledged write may be lost, and neither node of the shard may answer with an older value at any moment.
 
 use anyhow::{Context, Result};
@@ -49,8 +49,11 @@ pub fn run(args: &Args) -> Result<()> {
         let client = Counters::boxed("proxied".to_owned());
         let proxied = Actor { name: "proxied", client, ports: vec![Port::Entrance] };
         let mut round = Round::new(vec![direct, proxied]);
-        for (files, damage) in FILES.into_iter().cycle().take(args.rounds) {
-            let delay = world.rng.below(NODE_TIMEOUT.as_millis() as u64);
+        for (number, (files, damage)) in (0..args.rounds).zip(FILES.into_iter().cycle()) {
+            // Keepers replace a crashed primary within a second, so a random delay seldom lets it return before that.
+            let is_prompt = (number / FILES.len()).is_multiple_of(2);
+            let delay =
+                if is_prompt { 0 } else { world.rng.below(NODE_TIMEOUT.as_millis() as u64) };
             // Each restart stands for itself, however many there are.
             round.has_excused = false;
             let name = format!("{files} data, back after {delay} ms");
