@@ -6,7 +6,6 @@ import sys
 PASSWORD = os.environ["APP_PASSWORD"]
 PORTS = [int(port) for port in os.environ["APP_PORTS"].split(",")]
 SERVICE = os.environ["APP_SERVICE"]
-TAGS = bool(os.environ.get("APP_TAGS"))
 CA = os.environ.get("APP_CA")
 URL = f"redis://:{PASSWORD}@127.0.0.1:{PORTS[0]}/0"
 if CA:

@@ -11,7 +11,7 @@ const addresses = APP_PORTS.split(",").map((port) => ({ host: "127.0.0.1", port:
 const client = new Redis(name ? { sentinels: addresses, name, password } : { ...addresses[0], ...secured, password });
 const cache = new Cache(client.on("error", console.error), "library");
 const database = new Map();
-let hasTags = Boolean(process.env.APP_TAGS);
+let hasTags = true;
 
 const verbs = {
   get: (key) => cache.getOrLoad(key, () => database.get(key), { ttl: 3600, tags: hasTags ? [key] : [] }),

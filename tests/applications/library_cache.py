@@ -3,14 +3,14 @@
 from importlib.metadata import version
 
 import redis
-from driven import CA, PASSWORD, PORTS, SERVICE, TAGS, serve
+from driven import CA, PASSWORD, PORTS, SERVICE, serve
 from larder_cache import Cache, TagsUnsupported
 
 if SERVICE:
     client = redis.Sentinel([("127.0.0.1", port) for port in PORTS]).master_for(SERVICE, password=PASSWORD)
 else:
     client = redis.Redis("127.0.0.1", PORTS[0], password=PASSWORD, ssl=bool(CA))
-cache, database, has_tags = Cache(client, "library"), {}, TAGS
+cache, database, has_tags = Cache(client, "library"), {}, True
 
 
 def write(key, value):

@@ -112,8 +112,8 @@ fn play(
         Ok((route, Site::start(route, &args.subject.tested()).context(route.title())?))
     })?;
     let stages = side_by_side(sites, |(route, site)| {
-        let endpoint = site.endpoint(scene.is_sharded(), args.celery_retries);
-        let endpoint = Endpoint { held_command, has_tags: scene.allows_tags(route), ..endpoint };
+        let endpoint =
+            Endpoint { held_command, ..site.endpoint(scene.is_sharded(), args.celery_retries) };
         Ok((route, Load::start(installed, &endpoint).context(route.title())?, site))
     })?;
     VERSIONS.call_once(|| println!("  {}", stages[0].1.versions().join("; ")));

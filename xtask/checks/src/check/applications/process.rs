@@ -147,7 +147,6 @@ impl<'p> Process<'p> {
             .env("APP_PORTS", ports.join(","))
             .env("APP_QUEUE", if self.endpoint.is_sharded { "{work}" } else { "work" })
             .env("APP_RETRIES", if self.endpoint.has_retries { "yes" } else { "" })
-            .env("APP_TAGS", if self.endpoint.has_tags { "yes" } else { "" })
             .env("APP_SERVICE", self.endpoint.service.unwrap_or_default())
             .env("APP_PASSWORD", PASSWORD)
             .env("APP_PAUSE", self.pause_file())

@@ -28,12 +28,6 @@ impl Scene {
             || has_retries && [CRASH, SILENT_PRIMARY, SILENT_DEMOTED].contains(&self.name)
     }
 
-    /// Whether the libraries may use tags, which Valkey lacks. While a client stays with a frozen node, tags make its reads skip the
-    /// server instead of waiting. It then takes more steps than the one on Valkey, and their errors cannot be compared.
-    pub fn allows_tags(&self, route: Route) -> bool {
-        self.name != SILENT_PRIMARY || route != Route::SentinelPort
-    }
-
     /// The sites of Valkey that play it too.
     pub fn peers(&self) -> &'static [Route] {
         match self.name {

@@ -51,7 +51,6 @@ pub fn play(program: &str, installed: &[(&Application, Programs)], captures: boo
         ports,
         service: None,
         is_sharded: false,
-        has_tags: true,
         has_retries: true,
         held_command: None,
         profile: Some(tool.home.join("prod")),

@@ -58,8 +58,6 @@ pub struct Endpoint {
     pub is_sharded: bool,
     /// Celery gets the retries that the manual advises.
     pub has_retries: bool,
-    /// Larder's libraries use tags if the server has them.
-    pub has_tags: bool,
     /// The command before which Celery's worker waits while the queues are paused.
     pub held_command: Option<&'static str>,
     /// The folder of `larder init`, if the site was made from one.
@@ -127,15 +125,7 @@ impl Site {
             (None, Some(proxy)) => ((proxy.port..proxy.port + MACHINES).collect(), None),
             (None, None) => (self.sentinel_ports(), Some(SERVICE)),
         };
-        Endpoint {
-            ports,
-            service,
-            is_sharded,
-            has_retries,
-            has_tags: true,
-            held_command: None,
-            profile: None,
-        }
+        Endpoint { ports, service, is_sharded, has_retries, held_command: None, profile: None }
     }
 
     pub fn sentinel_ports(&self) -> Vec<u16> {
