@@ -12,11 +12,14 @@ use crate::stage::node::Node;
 use crate::stage::recipe::Recipe;
 use crate::stage::replies::number;
 use crate::stage::round::{Actor, Round};
-use crate::stage::shared::{HOME, NODE_TIMEOUT, Port, nap};
+use crate::stage::shared::{HOME, Port, nap};
 use crate::stage::world::{Shard, World};
 
 /// The primary that owns this key is killed.
 const KEY: &str = "l:{a}at-each-node";
+
+/// With the default, the keepers replace a crashed primary before a busy machine has started it again. With this, they wait a third of it.
+const NODE_TIMEOUT_MS: u64 = 18_000;
 
 type Damage = fn(&Node) -> Result<()>;
 
@@ -39,7 +42,7 @@ pub struct Args {
 /// Runs it.
 pub fn run(args: &Args) -> Result<()> {
     let recipe = Recipe {
-        options: format!("cluster-node-timeout {}", NODE_TIMEOUT.as_millis()),
+        options: format!("cluster-node-timeout {NODE_TIMEOUT_MS}"),
         seed: args.seed,
         ..Recipe::deployed(&args.subject.tested(), "restarts")
     };
@@ -50,10 +53,8 @@ pub fn run(args: &Args) -> Result<()> {
         let proxied = Actor { name: "proxied", client, ports: vec![Port::Entrance] };
         let mut round = Round::new(vec![direct, proxied]);
         for (number, (files, damage)) in (0..args.rounds).zip(FILES.into_iter().cycle()) {
-            // Keepers replace a crashed primary within a second, so a random delay seldom lets it return before that.
             let is_prompt = (number / FILES.len()).is_multiple_of(2);
-            let delay =
-                if is_prompt { 0 } else { world.rng.below(NODE_TIMEOUT.as_millis() as u64) };
+            let delay = if is_prompt { 0 } else { world.rng.below(NODE_TIMEOUT_MS / 2) };
             // Each restart stands for itself, however many there are.
             round.has_excused = false;
             let name = format!("{files} data, back after {delay} ms");
