@@ -38,6 +38,11 @@ const HALVES: [&str; 2] = ["0 8191", "8192 16383"];
 /// Options with which a busy machine causes no failover.
 const PATIENT: &[&str] = &["--cluster-node-timeout", "60000"];
 
+/// Options with which only the test promotes a replica. Keepers let even a forced failover wait for the old primary's lease, so
+/// the node timeout stays short.
+const BY_HAND: &[&str] =
+    &["--cluster-replica-no-failover", "yes", "--cluster-require-full-coverage", "no"];
+
 /// Nodes with a forwarding port each.
 struct Cluster {
     nodes: Vec<Server>,
@@ -49,6 +54,22 @@ struct Cluster {
 impl Cluster {
     /// One primary for each range of slots, and then so many replicas of the last primary.
     fn start(ranges: &[&str], replicas: u16, options: &[&str]) -> Cluster {
+        Cluster::form(ranges, replicas, options, |setup| setup)
+    }
+
+    /// The same for a test in which a slot moves key by key.
+    fn with_open_slots(ranges: &[&str], replicas: u16, options: &[&str]) -> Cluster {
+        Cluster::form(ranges, replicas, options, |it| {
+            it.with_votes("keepers move slots only whole")
+        })
+    }
+
+    fn form(
+        ranges: &[&str],
+        replicas: u16,
+        options: &[&str],
+        finish: fn(ClusterSetup) -> ClusterSetup,
+    ) -> Cluster {
         let profile = deployed::Profile::wanted();
         // A deployed cluster gets a third shard, as its last node, with a slot that no test uses.
         let has_third = profile.is_some() && ranges == HALVES;
@@ -68,7 +89,7 @@ impl Cluster {
             let node = node.option("forward-port", usize::from(first + count) + at);
             profile.iter().fold(node, |node, it| it.apply(node, usize::from(first) + at))
         });
-        Cluster { nodes: setup.start().nodes, first, count, _profile: profile }
+        Cluster { nodes: finish(setup).start().nodes, first, count, _profile: profile }
     }
 
     fn of_two(replicas: u16, options: &[&str]) -> Cluster {
@@ -99,11 +120,20 @@ impl Cluster {
     /// Makes a replica the primary, in a planned failover.
     fn promote(&self, at: u16) {
         settled(&self.nodes);
+        self.fail_over(at, "CLUSTER FAILOVER");
+    }
+
+    /// Makes a replica the primary in place of one that does not answer.
+    fn take_over(&self, at: u16) {
+        self.fail_over(at, "CLUSTER FAILOVER TAKEOVER");
+    }
+
+    fn fail_over(&self, at: u16, command: &str) {
         let mut asked: Option<Instant> = None;
         until("it takes over", || {
             // An attempt is given up after five seconds.
             if asked.is_none_or(|at| at.elapsed().as_secs() > 5)
-                && self[at].ask_any("CLUSTER FAILOVER") == "OK"
+                && self[at].ask_any(command) == "OK"
             {
                 asked = Some(Instant::now());
             }
@@ -129,6 +159,12 @@ impl Cluster {
         });
     }
 
+    /// The command that sends a key to a node.
+    fn migrate(&self, key: &str, to: u16) -> String {
+        let (port, login) = deployed::way_to(&self[to]);
+        format!("MIGRATE 127.0.0.1 {port} {key} 0 60000{login}")
+    }
+
     fn until_blocked(&self, at: u16, count: usize) {
         let line = format!("blocked_clients:{count}\r\n");
         until(&line, || self[at].ask("INFO clients").contains(&line));
@@ -141,6 +177,13 @@ impl Index<u16> for Cluster {
     fn index(&self, at: u16) -> &Server {
         &self.nodes[usize::from(at)]
     }
+}
+
+/// Connects to a memcached port.
+fn memcached(port: u16) -> Client {
+    let mut client = Client::to(port);
+    deployed::log_in_by_text(&mut client);
+    client
 }
 
 /// A client that knows no cluster. Its commands and the outlines of its replies are separated by `; `.
