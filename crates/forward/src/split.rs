@@ -69,9 +69,17 @@ impl<'a, G: Copy + Ord> Split<'a, G> {
         self.commands.iter().map(|(group, words)| (*group, words.as_slice()))
     }
 
-    /// Whether those words have the count of all keys of the request, which each command must replace by its own.
+    /// Whether the request has a count of its keys.
     pub fn has_count(&self) -> bool {
         self.head > 1
+    }
+
+    /// Calls `take` with the words of one of the commands, in which a count of keys has become that of the command's own.
+    pub fn with_own_count(&self, words: &[&[u8]], take: impl FnOnce(&[&[u8]])) {
+        let (head, rest) = words.split_at(self.head);
+        let [name, _] = head else { return take(words) };
+        let count = ((rest.len() - self.tail) / self.step).to_string();
+        take(&[&[name, count.as_bytes()], rest].concat());
     }
 }
 
@@ -81,12 +89,9 @@ impl<'a> Split<'a> {
         Split::by(request, &request.slots().collect::<SmallVec<[Slot; 16]>>())
     }
 
-    /// Adds one of the commands to a part. A count of keys becomes that of the command's own.
+    /// Adds one of the commands to a part.
     pub(crate) fn add(&self, part: &mut Part, request: &Request<'_>, words: &[&[u8]]) {
-        let (head, rest) = words.split_at(self.head);
-        let [name, _] = head else { return part.add_request(request, words) };
-        let count = ((rest.len() - self.tail) / self.step).to_string();
-        part.add_request(request, &[&[name, count.as_bytes()], rest].concat());
+        self.with_own_count(words, |words| part.add_request(request, words));
     }
 
     /// One part for each command.

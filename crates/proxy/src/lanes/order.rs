@@ -314,7 +314,7 @@ impl Order {
         split
             .commands()
             .filter(|(goes, _)| *goes)
-            .for_each(|(_, words)| encode_command(home, words));
+            .for_each(|(_, words)| split.with_own_count(words, |it| encode_command(home, it)));
         parts.keys.iter_mut().filter(|key| goes_home(key)).for_each(|key| *key = Some(Way::Home));
         Ok(false)
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_commands::Args;
-use larder_forward::request::{Request, Route};
+use larder_forward::request::{Merge, Request, Route};
 use larder_forward::split::Split;
 use larder_forward::trunk::lanes::{Plain, REQUEST_BYTES_MAX, Signal};
 use larder_forward::trunk::proxied::Opening;
@@ -146,14 +146,16 @@ impl Sender {
         let trunks = request.slots().map(|slot| network.table.trunk_of(slot, network.is_reader));
         let trunks: SmallVec<[TrunkId; 16]> = trunks.collect::<Option<_>>().ok_or(Stop::Home)?;
         let split = Split::by(request, &trunks).map_err(|_| Stop::Home)?;
-        if split.has_count() || request.writes() && !self.may_split_writes {
+        // MSETEX answers with a number, and its conditions concern all keys.
+        let is_joined = !split.has_count() || merge == Merge::Elements;
+        if !is_joined || request.writes() && !self.may_split_writes {
             return Err(Stop::Home);
         }
         split.commands().try_for_each(|(trunk, _)| self.prepare(trunk, len, lanes, network))?;
         let mut command = Vec::with_capacity(len);
         for (trunk, words) in split.commands() {
             command.clear();
-            encode_command(&mut command, words);
+            split.with_own_count(words, |words| encode_command(&mut command, words));
             self.put(trunk, &command, request.writes(), lanes, network);
         }
         Ok(Shape::Split(Box::new(Parts::new(merge, trunks.into_iter().map(Way::Lane)))))

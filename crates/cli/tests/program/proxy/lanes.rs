@@ -70,6 +70,13 @@ fn scripts_wait_and_timeouts_know_what_happens_on_lanes() {
     }
     assert_eq!(client.ask("WAIT 1 0"), 1);
 
+    client.pipeline(["CACHE.SET {count:0}c zero TTL 60000", "CACHE.SET {count:2}c two TTL 60000"]);
+    use_lanes(&mut client, &cluster);
+    let before = total(&cluster, "forwarded_requests");
+    let batch = client.ask("CACHE.MGET 3 {count:2}c {count:0}c {count:2}c LEASE 1000");
+    assert_eq!(batch.texts(), ["two", "zero", "two"]);
+    assert_eq!(total(&cluster, "forwarded_requests"), before);
+
     use_lanes(&mut client, &cluster);
     cluster.iter().for_each(|node| drop(node.ask("CONFIG SET timeout 2")));
     for _ in 0..40 {

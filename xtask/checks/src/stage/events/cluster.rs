@@ -267,7 +267,8 @@ pub fn rotate_password(world: &mut World) -> Result<()> {
     let (old, new) =
         (world.stage.state().app_password.clone(), format!("app-{}", world.rng.next_u64()));
     let user = world.stage.app_user;
-    for option in [" --keep-old", ""] {
+    // The clients keep their connections, and so their logins with the old password.
+    for option in [" --keep-old", " --close-holders"] {
         for site in 0..world.sites.len() {
             let seed = world.address(site);
             world.tool(&format!(
