@@ -172,6 +172,17 @@ groups:
           summary: "Keys that cannot be evicted take {{ $value | humanizePercentage }} of the room on {{ $labels.instance }}."
           description: "Writes fail once these keys fill it. `larder cluster status` names their prefixes and the cure."
 
+      - alert: LarderKeyGroupOverShare
+        expr: >-
+          redis_key_groups_over_share{job=~"larder.*"} > 0
+          and on (job, instance) redis_instance_info{role="master"}
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A key group, such as the sessions, has exceeded its share of the memory on {{ $labels.instance }}."
+          description: "A full cache evicts its least used keys. `larder cluster status` names the group and the cure."
+
       - alert: LarderStorageFailing
         expr: redis_storage_state_info{job=~"larder.*", value="failing"}
         for: 1m

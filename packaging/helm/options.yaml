@@ -47,7 +47,8 @@ tls-ciphersuites: {}
 cache-tags: {"pattern":"yes|no"}
 maxmemory: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?|[1-9][0-9]?%|100%"}
 maxmemory-policy: {"pattern":"volatile-lru|volatile-lfu|volatile-random|volatile-ttl|allkeys-lru|allkeys-lfu|allkeys-random|noeviction|allkeys-adaptive|volatile-adaptive|allkeys-s3fifo|volatile-s3fifo"}
-key-groups: {"example":"'jobs prefix=bull: db=0 keep', without wildcards or quotes, and not with both keep and evict","pattern":" *([-_.a-z0-9]+(( +keep)*( +(prefix=([^ *\"'%]|%[0-9a-f]{2})+|db=0*(25[0-5]|2[0-4][0-9]|1?[0-9]{1,2}))( +keep)*)+|( +(prefix=([^ *\"'%]|%[0-9a-f]{2})+|db=0*(25[0-5]|2[0-4][0-9]|1?[0-9]{1,2})))+ +evict)( +|$))*"}
+key-groups: {"example":"'jobs prefix=bull: db=0 keep', without quotes or a * within a prefix, and not with both keep and evict","pattern":" *([-_.a-z0-9]+(( +keep(=[1-9][0-9]?%)?)*( +(prefix=[*]?([^ *\"'%]|%[0-9a-f]{2})+|db=0*(25[0-5]|2[0-4][0-9]|1?[0-9]{1,2}))( +keep(=[1-9][0-9]?%)?)*)+|( +(prefix=[*]?([^ *\"'%]|%[0-9a-f]{2})+|db=0*(25[0-5]|2[0-4][0-9]|1?[0-9]{1,2})))+ +evict)( +|$))*"}
+keep-sessions-and-jobs: {"pattern":"yes|no"}
 key-history: {"pattern":"yes|no"}
 maxmemory-samples: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 maxmemory-eviction-tenacity: {"pattern":"-?[0-9]+","range":["0","100"]}
@@ -102,6 +103,7 @@ aclfile: {"fileOnly":true}
 acl-pubsub-default: {"pattern":"allchannels|resetchannels"}
 acl-filter-listings: {"pattern":"yes|no"}
 stored-settings: {"fileOnly":true,"pattern":"compare|require|trust|ignore"}
+profile-revision: {}
 settings-file: {"fileOnly":true}
 acllog-max-len: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 user-limits: {"example":"'shop max-rate=5000'","fileOnly":true,"pattern":" *([^ =]+( +max-(connections|rate)=[0-9]+)+( +|$))*"}
@@ -332,6 +334,7 @@ memcached-announce-port: {"fileOnly":true,"pattern":"-?[0-9]+","range":["0","655
 memcached-announce-tls-port: {"fileOnly":true,"pattern":"-?[0-9]+","range":["0","65535"]}
 memcached-unixsocket: {"fileOnly":true}
 memcached-item-size-max: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["1024","1073741824"]}
+memcached-evict-items: {"pattern":"yes|no"}
 memcached-protocol: {"fileOnly":true,"pattern":"auto|ascii|binary"}
 memcached-enable-shutdown: {"fileOnly":true,"pattern":"yes|no"}
 region-config-file: {"fileOnly":true}
