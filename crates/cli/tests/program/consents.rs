@@ -5,7 +5,7 @@ use larder_testing::{Peer, Setup, until};
 use crate::harness::operated::Operated;
 use crate::harness::{PROGRAM, larder, run};
 
-const CACHE: &str = "cluster-enabled no\nmaxmemory 64mb\nmaxmemory-policy volatile-lru";
+const CACHE: &str = "cluster-enabled no\nmaxmemory 64mb\nmaxmemory-policy volatile-adaptive";
 
 #[test]
 fn keys_that_their_source_never_evicts_need_a_group_or_a_flag() {

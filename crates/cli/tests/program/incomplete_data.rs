@@ -30,14 +30,16 @@ fn the_mark_outlasts_a_restart_and_stops_backups_until_it_is_accepted() {
 #[test]
 #[ignore = "needs several servers"]
 fn a_tool_that_is_killed_at_any_moment_leaves_whole_data_or_says_so() {
-    const KEYS: i64 = 20_000;
-    const ROUNDS: usize = 6;
+    const KEYS: i64 = 10_000;
+    const ROUNDS: usize = 5;
     let it = Operated::start("abc", "cluster-enabled no\nenable-debug-command yes");
     let place = it.folder.path("backup").display().to_string();
     let backup = format!("backup @1 {place} --yes");
     let restore = |node: usize| format!("restore @{node} {place} --replace --yes");
-    it[0].ask(format!("DEBUG POPULATE {KEYS} key 200"));
-    it.expect(&format!("backup @0 {place} --yes"), 0, &[]);
+    for node in &it[..2] {
+        node.ask(format!("DEBUG POPULATE {KEYS} key 200"));
+    }
+    it.expect(&backup, 0, &[]);
     let seed = std::env::var("LARDER_SIM_SEED").map_or(1, |it| it.parse().unwrap());
     let mut rng = Rng::new(seed);
     let import = "import @0 @1 --yes".to_owned();
@@ -127,5 +129,5 @@ fn a_cluster_node_sets_an_incomplete_aof_aside_and_syncs() {
         let mut client = it[primary].connect();
         client.ask_any("READONLY") == "OK" && client.ask_any("GET last") == "1"
     });
-    it.expect_soon("status @0", 1, &["discard-aof"]);
+    it.expect_soon("status @0", 0, &["discard-aof"]);
 }

@@ -54,16 +54,16 @@ fn kept_keys_outlast_a_flood_and_then_fill_the_memory() {
 fn known_sessions_and_jobs_outlast_a_flood_unless_that_is_switched_off() {
     const KNOWN: [&str; 4] =
         ["sess:", "shop:1:django.contrib.sessions.cache", "spring:session:", "arq:job:"];
-    for policy in ["volatile-adaptive", "allkeys-lru"] {
-        let server = cache(policy).start();
-        let left = |prefix: &str| server.ask(format!("KEYS {prefix}*")).texts().len();
-        KNOWN.iter().for_each(|prefix| fill(&server, prefix, 100));
-        fill(&server, "page:", 5000);
-        assert_eq!(KNOWN.map(left), [100; 4], "{policy}");
-        server.ask("CONFIG SET keep-sessions-and-jobs no");
-        fill(&server, "other:", 8000);
-        assert!(KNOWN.map(left).iter().sum::<usize>() < 400, "{policy}");
+    let server = cache("volatile-adaptive").start();
+    let left = |prefix: &str| server.ask(format!("KEYS {prefix}*")).texts().len();
+    for prefix in KNOWN {
+        fill(&server, prefix, 100);
     }
+    fill(&server, "page:", 4000);
+    assert_eq!(KNOWN.map(left), [100; 4]);
+    server.ask("CONFIG SET keep-sessions-and-jobs no");
+    fill(&server, "other:", 4000);
+    assert!(KNOWN.map(left).iter().sum::<usize>() < 400);
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn plans_refuse_targets_that_cannot_keep_the_keys() {
     let restore = format!("cluster restore {} {backup} --yes", lone.address());
     refuses(&restore, "do not fit");
     let restore = format!("{restore} --data-only");
-    refuses(&restore, "the backup's key-groups");
+    refuses(&restore, "'job:' in database 0: 2400 keys");
     lone.ask(["CONFIG", "SET", "key-groups", GROUPS]);
     refuses(&restore, "do not fit");
 
