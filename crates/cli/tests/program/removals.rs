@@ -109,7 +109,7 @@ fn a_protection_ends_only_with_the_consent_that_names_the_harm() {
         let stored = r#""appendfsync": "always", "acl-filter-listings": "yes""#;
         declare(&nodes, &format!(r#""options": {{{stored}, {more}}}"#))
     };
-    needs(&options(r#""key-groups": "rails db=0 prefix=views/ evict""#), eviction, "prefix=bull:");
+    needs(&options(r#""key-groups": "jobs prefix=rq: keep""#), eviction, "prefix=bull:");
     needs(&declare(&nodes, r#""options": {"acl-filter-listings": "yes"}"#), loss, "power cut");
     needs(&declare(&nodes, r#""users": {"guest": {"rules": "on nopass"}}"#), access, "guest");
     assert_eq!(state(), before);
