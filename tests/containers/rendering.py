@@ -84,7 +84,7 @@ def check_policies(text: str) -> None:
 def check_key_groups(plane: ControlPlane) -> None:
     values = {"keyGroups": {"rails": "db=2 evict", "jobs": "db=1 keep"}, "nodes": {"config": "key-groups locks prefix=lock: keep"}}
     sessions = "sessions prefix=session: prefix=:1:django.contrib.sessions keep"
-    assert "key-groups: jobs db=1 keep rails db=2 evict" in render(plane, values), "apply adds them to the file's groups"
+    assert '"key-groups": "jobs db=1 keep rails db=2 evict"' in render(plane, values), "apply adds them to the file's groups"
     before_0_9 = render(plane, {**values, "image": {"tag": "0.8.0"}})
     assert f"{sessions} locks prefix=lock: keep jobs db=1 keep rails db=2 evict" in before_0_9
     assert before_0_9.count("jobs prefix=bull:") == 1, "only the nodes' file has the replaced group"
