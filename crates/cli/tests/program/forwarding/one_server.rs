@@ -3,7 +3,6 @@
 use larder_testing::{settled, until};
 
 use super::{Cluster, PATIENT, Plain};
-use crate::whole_slots::{newest, wait_for_end};
 
 pub(super) fn one_shard(options: &[&str]) -> (Cluster, [Plain; 3]) {
     let cluster = Cluster::start(&["0 16383"], 2, options);
@@ -304,14 +303,15 @@ fn a_move_takes_along_what_commands_across_slots_have_written() {
     client.ask("RPUSH {b}queue 1 2 3; SET {b}old x EX 1000; MSET {a}gone 1 {a}renamed 2");
     cluster[0].ask("DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
     cluster[0].ask(format!("CLUSTER MIGRATESLOTS SLOTSRANGE 8192 16383 NODE {}", cluster[1].id()));
-    until("the snapshot has been sent", || newest(cluster.first).0 == "waiting-to-pause");
+    let state = || cluster[0].ask("CLUSTER GETSLOTMIGRATIONS")[0]["state"].text();
+    until("the snapshot has been sent", || state() == "waiting-to-pause");
 
     client.ask("MSET a 1 b 2 d 3; DEL c {a}gone; RENAME {b}old {a}new; RENAME {a}renamed c");
     client.ask("LMOVE {b}queue {a}taken LEFT RIGHT; LSET {a}taken 0 first; RPUSH {a}taken 9");
     client.ask("LMOVE {a}taken {d}done LEFT RIGHT; MSET {a}renamed 5 b 6; DEL {a}renamed b");
     client.ask("SELECT 1; SET b other; RENAME b a; SELECT 0; INCR a");
     cluster[0].ask("DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
-    assert_eq!(wait_for_end(cluster.first), ("success".to_owned(), String::new()));
+    until("the move has succeeded", || state() == "success");
 
     client.expect("GET a; GET d; GET c; GET {a}new; EXISTS {a}gone {a}renamed b", "2; 3; 2; x; 0");
     client.expect("LLEN {a}taken; LPOP {a}taken; LPOP {d}done; LLEN {b}queue", "1; 9; first; 2");

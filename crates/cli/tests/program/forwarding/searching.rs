@@ -88,7 +88,8 @@ fn every_node_answers_for_all_shards_on_both_ports() {
 #[test]
 #[ignore = "needs several servers"]
 fn no_key_is_missed_or_doubled_while_slots_move_and_shards_fail() {
-    let mut cluster = Cluster::with_open_slots(&HALVES, 1, &[]);
+    // The former primary must keep its clients.
+    let mut cluster = Cluster::with_open_slots(&HALVES, 1, &["--forward-follow-primary", "no"]);
     assert_eq!(cluster[0].ask(CREATE), "OK");
     fill(&mut cluster.connect(0));
     let mut clients = cluster.clients(0..3);
