@@ -7,10 +7,11 @@ import heapq
 import itertools
 import os
 import random
+import threading
 import time
 import unittest
-from collections import Counter
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 
@@ -37,7 +38,6 @@ class Play:
     def __init__(self, callers: list[Caller], invalidations: list[tuple[float, str]]) -> None:
         self.callers, self.plain_key, self.order = callers, next(names), itertools.count()
         self.version = self.loads = 0
-        self.loads_by_process: Counter[Worker] = Counter()
         self.agenda: list[tuple[float, int, Callable[[], None]]] = []
         for number, caller in enumerate(callers):
             self.after(caller.arrival, partial(self.call, number))
@@ -80,7 +80,6 @@ class Play:
         caller = self.callers[int(number)]
         if event == "load":
             self.loads += 1
-            self.loads_by_process[caller.process] += 1
             self.after(caller.load_time, partial(self.finish, int(number), self.version))
             return
         caller.took = time.monotonic() - caller.began
@@ -109,6 +108,26 @@ def open_processes(kind: str, max_wait: float) -> list[Worker]:
 def report(what: str, figure: float, limit: float) -> None:
     print(f"{what}: {figure:.3g} (limit {limit:g})", flush=True)
     assert figure <= limit or "QUIET_MACHINE" not in os.environ
+
+
+def play_crowds(processes: list[Worker], seconds: float) -> tuple[int, float]:
+    """Starts 200 callers in each process. Returns the most loads of one, and the longest call."""
+
+    def play(process: Worker) -> tuple[int, float]:
+        began, loads = time.monotonic(), list[threading.Timer]()
+        process.tell("get k 200")
+        while (event := process.next()) == "load":
+            loads.append(threading.Timer(seconds, process.tell, ["answer 1"]))
+            loads[-1].start()
+        took = time.monotonic() - began
+        assert event == "got" + " 1" * 200, event
+        for load in loads:
+            load.join()
+        return len(loads), took
+
+    with ThreadPoolExecutor() as pool:
+        counts, times = zip(*pool.map(play, processes))
+    return max(counts), max(times)
 
 
 class Timed(unittest.TestCase):
@@ -141,9 +160,13 @@ class Timed(unittest.TestCase):
     @each(["threads", "asyncio", "ioredis", "rust"])
     def test_a_slow_database_gets_few_loads(self, one: Worker) -> None:
         for seconds in [1, 6, 25]:
-            callers = [Caller(process, number / 600, seconds) for number, process in enumerate(open_processes(one.kind, 2)[:3] * 200)]
-            report(f"{one.kind}: the most loads of {seconds} s in one process", max(Play(callers, []).loads_by_process.values()), 5)
+            loads, _ = play_crowds(open_processes(one.kind, 2)[:3], seconds)
+            report(f"{one.kind}: the most loads of {seconds} s in one process", loads, 5)
         processes = open_processes(one.kind, 2)[:3]
-        callers = [Caller(process, 0.2 + number / 600, 3) for number, process in enumerate(processes * 200)]
-        Play([Caller(processes[0], 0, 9, "fail"), *callers], [])
-        report(f"{one.kind}: the longest call with loads of 3 s beside a hung one", max(it.took or 0 for it in callers), 3 + 2)
+        processes[0].tell("call hung k")
+        processes[0].expect("load hung")
+        _, took = play_crowds(processes, 3)
+        # The rest is the time that 600 callers take to start and to end.
+        report(f"{one.kind}: the longest call with loads of 3 s beside a hung one", took, 3 + 2 + 0.2)
+        processes[0].tell("finish hung 1")
+        processes[0].expect("got hung 1")

@@ -144,7 +144,8 @@ class Worker:
             case ["waits"]:
                 return str(self.cache.stats()["waits"])
             case ["answer", *answer]:
-                self.answers.pop(0).set_result(answer)
+                if not (awaited := self.answers.pop(0)).cancelled():
+                    awaited.set_result(answer)
             case [verb, word]:
                 method = {"invalidate": "invalidate", "tag": "invalidate_tags", "match": "invalidate_matching"}[verb]
                 await self.run(getattr(self.cache, method), word)
