@@ -449,6 +449,7 @@ impl Core {
         let fresh = counts.answers > counts.old_answers;
         let created = counts.created;
         self.send_message_count(link);
+        self.send_waiting_request(key);
         let confirms = fresh && !self.objects(key, gossip);
         let asked = self.members.get(key).and_then(|node| node.ping_sent);
         self.members.take_answer(key, self.now, confirms);

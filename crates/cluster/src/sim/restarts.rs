@@ -179,6 +179,23 @@ fn an_operator_chooses_between_a_late_replica_and_new_writes() {
     assert!(world.serves(PRIMARY, 0) && holds_all(&world, REPLICA, &since));
 }
 
+#[test]
+fn a_failover_that_is_accepted_before_the_link_to_the_primary_is_up_takes_place() {
+    let mut world = cluster(7, 6, false);
+    world.weather.delay_ms_max = 20;
+    world.break_links(REPLICA, PRIMARY, Event::Ended);
+    run(&mut world, 2);
+    let is_accepted = |_: &i32| {
+        run(&mut world, 1);
+        world.refused.clear();
+        world.command(REPLICA, Command::Failover(FailoverKind::Coordinated));
+        world.refused.is_empty()
+    };
+    assert!((0..2000).find(is_accepted).is_some());
+    run(&mut world, 2000);
+    assert!(world.serves(REPLICA, 0));
+}
+
 /// Its file has a higher offset than the new primary's, but the writes behind that were never replicated.
 #[test]
 fn a_former_primarys_old_file_does_not_outrank_its_successor() {

@@ -25,6 +25,8 @@ pub(in crate::membership) struct ManualFailover {
     replica: Option<NodeKey>,
     /// On the primary: when the data plane ends the pause by itself.
     paused_until: Option<Millis>,
+    /// On the replica: its request waits for the link to the primary, as just after a start.
+    is_unsent: bool,
     /// On the replica: the offset of the paused primary.
     target: Option<u64>,
     /// On the replica: the epoch of that primary.
@@ -109,7 +111,7 @@ impl Core {
         self.log(LogLevel::Warning, line.to_owned());
         match kind {
             FailoverKind::Coordinated => {
-                self.send_to(key, Body::ManualFailover);
+                self.election.manual.is_unsent = !self.send_to(key, Body::ManualFailover);
             }
             FailoverKind::Force => {
                 self.election.manual.ready = true;
@@ -121,6 +123,13 @@ impl Core {
             }
         }
         Ok(())
+    }
+
+    /// A node has answered on its outbound link, which may be the one that a request has waited for.
+    pub(in crate::membership) fn send_waiting_request(&mut self, node: NodeKey) {
+        if self.election.manual.is_unsent && self.members.me.primary() == Some(node) {
+            self.election.manual.is_unsent = !self.send_to(node, Body::ManualFailover);
+        }
     }
 
     /// A replica asks this primary to pause.
