@@ -49,8 +49,8 @@ class Network:
     def enter(self, words):
         return ["nsenter", f"--net=/proc/{self.holder.pid}/ns/net", *map(str, words)]
 
-    def run(self, *words, **options):
-        return subprocess.run(self.enter(words), capture_output=True, text=True, **{"check": True, **options})
+    def run(self, *words, check=True, **options):
+        return subprocess.run(self.enter(words), capture_output=True, text=True, check=check, **options)
 
     def ip(self, *lines):
         self.run("ip", "-batch", "-", input="\n".join(lines) + "\n")
