@@ -219,6 +219,33 @@ groups:
           summary: "{{ $labels.instance }} cannot write to its disk."
           description: "The node may refuse writes until a save succeeds. Its log gives the reason."
 
+      - alert: LarderProxySilent
+        expr: max by (job) (redis_silent_proxies{job=~"larder.*"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A proxy of {{ $labels.job }} has fallen silent, so its applications may be cut off."
+          description: "`larder cluster status` names it."
+
+      - alert: LarderLoginsRefused
+        expr: max by (job) (redis_refused_applications{job=~"larder.*"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "An application or a proxy of {{ $labels.job }} cannot log in."
+          description: "`larder cluster status` names its user and its address."
+
+      - alert: LarderApplicationErrors
+        expr: max by (job) (redis_failing_applications{job=~"larder.*"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "An application of {{ $labels.job }} keeps getting errors."
+          description: "`larder cluster status` names its user and its address."
+
       - alert: LarderClientsNearLimit
         expr: redis_connected_clients{job=~"larder.*"} / redis_max_clients > 0.9
         for: 2m

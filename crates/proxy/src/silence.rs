@@ -87,11 +87,13 @@ impl Proxy {
     /// cut off during any part of it.
     pub(crate) fn note_unreachable(&mut self, address: &Address, dialed_at: Millis) {
         let now = self.now;
+        // A dial may fail at once, between two pings.
+        let heard_since = dialed_at.min(now.saturating_add(-PING_MS));
         let has_answered = |it: &Trunk| {
             it.address != *address
                 && !it.is_silent(now)
                 && it.liveness.answers_since <= dialed_at
-                && it.liveness.heard_at >= dialed_at
+                && it.liveness.heard_at >= heard_since
         };
         let is_only_one = self.trunks.values().any(has_answered);
         for trunk in self.trunks.values_mut().filter(|it| it.address == *address) {

@@ -124,10 +124,12 @@ impl World {
             self.carry_out(action);
         }
         for (id, application) in self.applications.iter_mut().filter(|it| !it.1.is_closed) {
-            if !application.unsent.is_empty() {
-                let count = self.proxy.room(*id).min(self.step).min(application.unsent.len());
+            if !application.unsent.is_empty()
+                && let count @ 1.. =
+                    self.proxy.room(*id).min(self.step).min(application.unsent.len())
+            {
                 self.proxy.take_request(*id, application.unsent.drain(..count).as_slice());
-                is_busy |= count > 0;
+                is_busy = true;
             }
             let output = self.proxy.output(*id).to_vec();
             if application.is_reading && !output.is_empty() {

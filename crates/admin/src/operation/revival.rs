@@ -74,22 +74,30 @@ fn end_switch(session: &mut Session) -> Result<Outcome, Failure> {
 /// Promotes the best replica of each primary that does not answer. In no-loss mode only a member may take over, which `fix_members` checks.
 fn promote_replicas(session: &mut Session) -> Result<Vec<Outcome>, Failure> {
     let (survey, layout) = (session.survey(), session.layout());
+    // Without keepers, a shard that has no copy goes to the other shards, of which none may be left.
+    let is_last = !layout.has_keepers() && layout.owners().all(|it| survey.info(it.id).is_none());
     let heir = |owner: &Node| {
         let empty =
             layout.replicas_of(owner.id).filter(|node| lost_shards::has_no_copy(survey, node));
         let heir =
-            plan::best_heir(layout, owner.id, &empty.map(|node| node.id).collect::<Vec<_>>())?;
+            plan::best_heir(layout, owner.id, &empty.map(|node| node.id).collect::<Vec<_>>())
+                .or_else(|| plan::best_heir(layout, owner.id, &[]).filter(|_| is_last))?;
         Some((layout.name(owner.id), heir))
     };
     let silent =
         layout.owners().filter(|owner| !layout.is_no_loss && survey.info(owner.id).is_none());
     let heirs: Vec<(String, NodeId)> = silent.filter_map(heir).collect();
     let risks = heirs.iter().map(|(name, heir)| {
+        let loss = match layout.node(*heir).is_some_and(|it| lost_shards::has_no_copy(survey, it)) {
+            true => "it has no keys",
+            false => "writes that it has not received are lost",
+        };
         let problem = format!(
-            "Primary {name} does not answer. Its replica {} can take over, but writes that it has not received are lost.",
+            "Primary {name} does not answer. Its replica {} can take over, but {loss}.",
             layout.name(*heir)
         );
-        Risk::of_all(Harm::Loss, Vec::new(), problem).unless("Start the primary with its files, which loses nothing.")
+        Risk::of_all(Harm::Loss, Vec::new(), problem)
+            .unless("Start the primary with its files, which loses nothing.")
     });
     session.require_consent(risks)?;
     let promote = |(_, heir): &(String, NodeId)| {

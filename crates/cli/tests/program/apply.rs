@@ -197,7 +197,11 @@ fn a_shard_is_given_up_only_when_its_nodes_return_empty() {
     let kept = cluster[0].ask("DBSIZE").text();
     cluster.nodes[2].kill().unwrap();
     cluster.expect(&accepting, 1, &["@2 is unreachable", "Nothing was changed"]);
-    cluster.expect("failover @0 --from @2 --force --yes", 1, &["`larder cluster apply` with"]);
+    cluster.expect(
+        "failover @0 --from @2 --force --yes",
+        1,
+        &["`larder cluster fix --accept-loss`"],
+    );
     for file in fs::read_dir(cluster.folder.path(&cluster[2].port.to_string())).unwrap() {
         let file = file.unwrap();
         if file.file_name().to_string_lossy().starts_with("nodes.conf") {
@@ -331,8 +335,10 @@ fn a_dropped_group_no_longer_needs_room() {
         cluster[0].figure("kept_keys") + cluster[1].figure("kept_keys") == 650
     });
     let allowed = |options: &str| format!("{} --allow-eviction", with(one, options));
-    cluster.expect(&with(one, ""), 1, &["keys are at stake"]);
-    cluster.expect(&format!("{} --dry-run", allowed("")), 0, &["will evict about"]);
+    let dropped =
+        || declare(&cluster, &format!(r#"{one}, "replicas": 0, "removeKeyGroups": ["group"]"#));
+    cluster.expect(&dropped(), 1, &["keys are at stake"]);
+    cluster.expect(&format!("{} --allow-eviction --dry-run", dropped()), 0, &["will evict about"]);
     cluster.expect(&allowed(&keeping("prefix=large:")), 1, &["leaves too little to evict"]);
     cluster.expect(&allowed(&keeping("prefix=key:")), 0, &["will evict about", "1 shard"]);
     check(&cluster[0]);

@@ -289,7 +289,7 @@ fn a_target_that_evicts_restored_keys_says_so() {
         .dir(&to)
         .args(&["--maxmemory", "8100000", "--maxmemory-policy", "allkeys-lru", "--workers", "1"])
         .start();
-    let said = tool("restore", target.port, &from.0, &[]).unwrap();
+    let said = tool("restore", target.port, &from.0, &["--allow-eviction"]).unwrap();
     assert!(said.contains("will evict about") && said.contains("it has evicted"), "{said}");
 
     // This list is evicted between its pieces.
@@ -297,6 +297,6 @@ fn a_target_that_evicts_restored_keys_says_so() {
     source.ask("FLUSHALL");
     source.ask(format!("EVAL \"{script}\" 0"));
     assert_eq!(source.ask("SAVE"), "OK");
-    tool("restore", target.port, &from.0, &["--replace"]).unwrap();
+    tool("restore", target.port, &from.0, &["--replace", "--allow-eviction"]).unwrap();
     assert_eq!(target.ask("LLEN list"), 0);
 }

@@ -129,5 +129,5 @@ fn a_cluster_node_sets_an_incomplete_aof_aside_and_syncs() {
         let mut client = it[primary].connect();
         client.ask_any("READONLY") == "OK" && client.ask_any("GET last") == "1"
     });
-    it.expect_soon("status @0", 0, &["discard-aof"]);
+    it.expect_soon("status @0", 0, &["has not loaded this data"]);
 }

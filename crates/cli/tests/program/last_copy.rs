@@ -293,13 +293,17 @@ fn a_wrong_checksum_of_a_snapshot_or_a_base_is_ignored_only_on_request() {
 }
 
 #[test]
-fn a_start_names_the_files_of_an_aof_without_a_manifest() {
+fn an_aof_without_a_manifest_stops_the_start_until_its_files_are_accepted() {
     let folder = Folder::new("no-manifest");
     let (mut server, manifest) = after_mistake(&folder, |_| {});
     server.kill().unwrap();
-    fs::remove_file(manifest).unwrap();
+    fs::remove_file(&manifest).unwrap();
+    server.launch_again().unwrap();
+    assert_eq!(server.ended(), Some(1));
+    assert!(server.log().contains("appendonly.aof.manifest is missing"), "{}", server.log());
+    assert!(run(&["check", &manifest, "--accept-loss"]).status.success());
     server.start_again().unwrap();
-    until("it warns", || server.log().contains("appendonly.aof.1.incr.aof is not loaded"));
+    assert_eq!(server.ask("DBSIZE"), 310);
 }
 
 #[test]

@@ -43,6 +43,8 @@ fn a_lasting_refusal_is_not_answered_with_a_repetition() {
     cluster.expect(&format!("backup @0 {backup} --yes"), 0, &[]);
     for line in [&format!("restore @0 {backup} --replace"), "config set @0 timeout 9"] {
         let text = cluster.expect(&format!("{line} --yes"), 1, &["unknown command"]);
-        assert!(!text.contains("again"), "{text}");
+        // The findings say how to complete a restore that has begun.
+        let mut advice = text.lines().filter(|line| !line.starts_with("  - "));
+        assert!(!advice.any(|line| line.contains("again")), "{text}");
     }
 }

@@ -64,8 +64,8 @@ fn a_replica_that_returns_alone_takes_over_as_fix_advises() {
     nodes.nodes[1].start_again().unwrap();
     until_state(&nodes[1], "unconfirmed");
     nodes.expect("status @1 --json -a old", 2, &["settings_unconfirmed"]);
-    run(&nodes, "fix @1", 1, &["@1 --takeover"]);
-    run(&nodes, "failover @1 --takeover", 0, &[]);
+    run(&nodes, "fix @1", 1, &["@1 can take over, but it has no keys", "--accept-loss"]);
+    run(&nodes, "fix @1 --accept-loss", 0, &[]);
     until("it serves", || nodes[1].ask_any("SET key value") == "OK");
     until_state(&nodes[1], "current");
     assert!(!accepts(&nodes[1], "leaver word"));

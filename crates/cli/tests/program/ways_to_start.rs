@@ -70,7 +70,10 @@ const SERVER: Differences = &[
     ),
     ("cluster-require-secret", "A node of Redis could not prove a secret."),
     ("appendonly aof-rely-on-replicas save", "Redis saves snapshots."),
-    ("maxmemory maxmemory-policy key-groups", "Redis has no limit, and evicts nothing."),
+    (
+        "maxmemory maxmemory-policy key-groups memcached-evict-items",
+        "Redis has no limit, and evicts nothing.",
+    ),
 ];
 
 /// The conditions in the chart's template that are false for a new release with the default values.

@@ -41,7 +41,9 @@ fn every_field_of_info_that_a_row_names_raises_a_finding() {
         let mut layout = three_zones();
         layout.nodes[2].reports.insert(field, "one\ntwo".to_owned());
         let [sentence] = &sentences(&layout)[..] else { panic!("{field}") };
-        assert!(sentence.contains("127.0.0.1:7002") && !sentence.contains('\n'), "{sentence}");
+        // A finding about applications names those instead of the node.
+        let has_subject = sentence.contains("127.0.0.1:7002") || sentence.contains(": one\\ntwo.");
+        assert!(has_subject && !sentence.contains('\n'), "{sentence}");
     }
 }
 

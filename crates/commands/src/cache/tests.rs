@@ -311,7 +311,7 @@ fn a_batch_answers_each_key_by_itself() {
     let (token, second) = rest.split_once(' ').unwrap();
     assert_eq!(second, BUSY);
     assert!(harness.effects.starts_with("SET k L"), "{}", harness.effects);
-    let store = format!("CACHE.MSET 3 hit {token} old k {token} v other bad v TTL 1000");
+    let store = format!("CACHE.MSET 3 hit {token} old k {token} v other wrong v TTL 1000");
     assert!(harness.run(&store).starts_with("*3 :0 :1 -ERR invalid token"));
     let reservation = reserve(&mut harness);
     harness.script(&[

@@ -662,6 +662,14 @@ impl<D: Disk> Drop for LogSet<D> {
     fn drop(&mut self) {
         let current = self.current.take();
         self.let_go(current);
+        // The mark may go only after the files that it excuses. One that stays does no harm.
+        let mark = unfinished_name(&self.prefix);
+        let is_alone = |names: Vec<String>| {
+            names.contains(&mark) && Manifest::of_parts(&self.prefix, &names).is_none()
+        };
+        if self.has_no_files() && self.disk.list().is_ok_and(is_alone) {
+            let _ = self.disk.sync_folder().and_then(|()| self.disk.remove(&mark));
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Three shards with a toy store. Each write appends a letter of its own, so a value shows which writes have run, and in which order.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use larder_base::Slot;
 use larder_cluster::SlotSet;
@@ -63,7 +64,11 @@ fn first_request(input: &[u8]) -> Option<(Vec<String>, usize)> {
 
 impl Shards {
     pub(super) fn slots_of(&self, node: usize) -> SlotSet {
-        (0..).map_while(Slot::new).filter(|it| self.announced[third(*it)] == node).collect()
+        static THIRDS: LazyLock<[SlotSet; 3]> = LazyLock::new(|| {
+            [0, 1, 2].map(|at| (0..).map_while(Slot::new).filter(|it| third(*it) == at).collect())
+        });
+        let own = THIRDS.iter().zip(self.announced).filter(|(_, owner)| *owner == node);
+        own.fold(SlotSet::new(), |all, (slots, _)| all.union(slots))
     }
 
     fn owns(&self, node: usize, words: &[String]) -> bool {

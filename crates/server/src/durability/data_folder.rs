@@ -125,7 +125,8 @@ fn explain(refusal: Refusal, folder: &Folder<'_, FolderDisk>, dir: &str) -> Stri
             };
             format!(
                 "The AOF in {dir}/{aof} is incomplete: {cause}. Copy the whole folder again, or restore a backup. To go on with what \
-                 is there, run `larder check {manifest} --accept-loss`"
+                 is there, run `larder check {manifest} --accept-loss`. If you have edited a file, run `larder check --fix-checksums` \
+                 on the manifest"
             )
         }
         Refusal::AofUnchosen => format!(

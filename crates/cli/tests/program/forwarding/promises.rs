@@ -11,14 +11,15 @@ const LOST: &str = "UNCERTAIN A primary was replaced";
 #[ignore = "needs several servers"]
 fn wait_vouches_for_no_write_of_a_replaced_primary() {
     // The former primary must keep its clients.
-    let (cluster, mut open) = one_shard(&[PATIENT, &["--forward-follow-primary", "no"]].concat());
+    let (cluster, mut open) = one_shard(&[BY_HAND, &["--forward-follow-primary", "no"]].concat());
     let mut confirmed = [0, 1, 2].map(|at| cluster.connect(at));
     let mut readers = [0, 1, 2].map(|at| cluster.connect(at));
     confirmed.iter_mut().for_each(|client| client.expect("SET a 1; WAIT 2 0", "OK; 2"));
     readers.iter_mut().for_each(|client| client.expect("GET a", "1"));
     // A WAIT that gets fewer replicas than it wants leaves the write open.
     open.iter_mut().for_each(|client| _ = client.ask("SET b 1; WAIT 3 1"));
-    cluster.promote(1);
+    // A planned failover hands every write over.
+    cluster.take_over(1);
     settled(&cluster.nodes);
     for client in &mut open {
         for lines in ["WAIT 1 0", "GET b; WAITAOF 0 1 1", "MULTI; WAIT 1 0; EXEC"] {

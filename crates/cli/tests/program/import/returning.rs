@@ -18,7 +18,7 @@ fn leave_free(server: &Server, bytes: u64) {
 #[ignore = "needs several servers"]
 fn replace_makes_room_in_a_full_target() {
     let cases = [
-        ("allkeys-lru", "--method replica"),
+        ("allkeys-lru", "--method replica --allow-evictable"),
         ("allkeys-lfu", "--allow-eviction"),
         ("noeviction", "--method scan --exclude own"),
     ];

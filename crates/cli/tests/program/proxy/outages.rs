@@ -30,12 +30,13 @@ fn a_silent_proxy_gets_no_job_and_its_workers_go_on_afterwards() {
 
         silent.signal("-STOP").unwrap();
         drop(departed);
-        // This one is taken before the silence is known, and must go back.
-        producer.ask(queues[0].1);
-        until("the requests are suspended", || blocked() == 0 && producer.ask(queues[0].2) == 1);
-        for (_, push, ..) in &queues[1..] {
-            producer.ask(*push);
-        }
+        // A job that is taken before the silence is known must go back. One that another node has forwarded is under way instead.
+        let (early, late) = queues.split_at(usize::from(shards == 1));
+        early.iter().for_each(|(_, push, _)| drop(producer.ask(*push)));
+        until("the requests are suspended", || {
+            blocked() == 0 && early.iter().all(|(.., count)| producer.ask(*count) == 1)
+        });
+        late.iter().for_each(|(_, push, _)| drop(producer.ask(*push)));
         producer.pipeline(["XADD {c}stream 1-1 name job", "LPUSH left job"]);
         assert_eq!(queues.map(|(.., count)| producer.ask(count).integer()), [1; 3]);
         assert_eq!(producer.ask("XPENDING {c}stream workers")[0], 0);

@@ -147,6 +147,8 @@ fn a_removed_node_hands_its_readers_over() {
     proxy.connect().pipeline(["SET key value", "WAIT 2 0"]);
     let primary = cluster.primaries()[0];
     let old = (primary + 1) % 3;
+    // They need three nodes.
+    cluster.expect("keepers @0 off --yes", 0, &[]);
     let mut readers = Vec::new();
     until("a reader is on that replica", || {
         readers.push(Client::to(proxy.port + 1));

@@ -95,9 +95,11 @@ fn the_plan_of_a_join_names_missing_key_groups_and_a_queue_that_it_would_drop() 
     c.ask("RPUSH c:jobs one");
     let (_, text) =
         geo(&format!("add-region {} r2={} --dry-run --accept-loss", a.address(), c.address()));
-    for phrase in
-        ["key-groups \"logins prefix=s: keep\"", "the list 'c:jobs'", "come back from the group"]
-    {
+    for phrase in [
+        "set its key groups to 'shared prefix=s: db=0 keep'",
+        "the list 'c:jobs'",
+        "come back from the group",
+    ] {
         assert!(text.contains(phrase), "{text}");
     }
 }
