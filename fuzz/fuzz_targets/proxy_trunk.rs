@@ -50,7 +50,8 @@ fuzz_target!(|bytes: &[u8]| {
     attach(&directory.encode(), &mut greeting);
     Frame::Directory.encode(0, &mut greeting);
     proxy.receive(trunk, greeting.bytes(), &mut |_, _| 0);
-    let clients = [false, true].map(|is_reader| proxy.accept(Opening { is_reader, ..Opening::default() }));
+    let clients =
+        [false, true].map(|is_reader| proxy.accept(Opening { is_reader, ..Opening::default() }));
     proxy.receive(trunk, bytes, &mut |_, piece| piece.len() / 2);
     proxy.tick();
     clients.into_iter().for_each(|client| proxy.close(client));

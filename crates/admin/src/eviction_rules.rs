@@ -11,7 +11,7 @@ use larder_store::kept::Kept;
 use crate::backup::counted;
 use crate::info::{Evicts, Info};
 use crate::replies;
-use crate::restore::values::shown;
+use crate::replies::shown;
 
 /// The name of the option with the policy.
 pub const POLICY: &str = "maxmemory-policy";

@@ -21,6 +21,11 @@ pub fn lossy(value: &Value) -> String {
     String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned()
 }
 
+/// The beginning of a key, fit for a message.
+pub fn shown(key: &[u8]) -> String {
+    key.get(..100).unwrap_or(key).escape_ascii().to_string()
+}
+
 /// The value of a field of a map.
 #[must_use]
 pub fn field<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {

@@ -8,10 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
 
-use crate::ticket::VALID_MS;
-
-/// The last number of each node whose messages a subscriber has got.
-pub type Heard = BTreeMap<NodeId, u64>;
+use crate::ticket::{Heard, VALID_MS};
 
 /// Another node, or `None` for this one, whose ID can change.
 type Publisher = Option<NodeId>;

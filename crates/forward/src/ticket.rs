@@ -1,6 +1,7 @@
 //! The session of a proxy's client on its way from one node to another. The cluster's secret signs it, so the proxy keeps no
 //! password and can change nothing.
 
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use larder_base::bytes::{Malformed, Reader, put_bytes, put_list};
@@ -9,7 +10,6 @@ use larder_cluster::NodeId;
 use larder_cluster::bus::ClusterSecret;
 use larder_cluster::replication::{Offset, Position, ReplicationId};
 
-use crate::messages::Heard;
 use crate::trunk::proxied::read_id;
 use crate::trunk::scripts::Digest;
 use crate::written::Unconfirmed;
@@ -18,6 +18,9 @@ use crate::written::Unconfirmed;
 pub(crate) const VALID_MS: u64 = 15_000;
 /// A session with longer names and scripts does not move. The ticket shares an attachment with the requests that have not run.
 pub const BYTES_MAX: usize = 640 << 10;
+
+/// The last number of each node whose messages a subscriber has got.
+pub type Heard = BTreeMap<NodeId, u64>;
 
 /// All the state that may move.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 
 use larder_admin::operation::Failure;
-use larder_admin::restore::values::shown;
+use larder_admin::replies::shown;
 use larder_base::DatabaseSet;
 use larder_base::Slot;
 use parking_lot::Mutex;

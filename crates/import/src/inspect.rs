@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use larder_admin::operation::Failure;
-use larder_admin::restore::values::shown;
+use larder_admin::replies::shown;
 use larder_admin::{Connection, Error, Info, Value, replies};
 
 use crate::abilities::Abilities;

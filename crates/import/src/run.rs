@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use larder_admin::indexes;
 use larder_admin::operation::{Failure, Operator, Options};
-use larder_admin::restore::values::shown;
+use larder_admin::replies::shown;
 use parking_lot::Mutex;
 
 use crate::clearance::Clearance;
@@ -183,19 +183,7 @@ impl Inspection<'_> {
     ) -> Result<Option<Start>> {
         let request = self.request;
         self.introduce_sides(operator)?;
-        let wishes = Wishes {
-            method: request.method,
-            follows: request.follows,
-            is_rate_limited: request.rate.is_some(),
-            allows_eviction: request.allows_eviction,
-        };
-        let choice = self.choose(wishes)?;
-        let reason = choice.reason.as_ref().map(|reason| format!(" (not as a replica: {reason})"));
-        operator.note(&format!(
-            "Method: {}{}",
-            choice.method.description(),
-            reason.unwrap_or_default()
-        ));
+        let (wishes, choice) = self.announce_method(operator)?;
         let amount = self.sample()?;
         inspect::require_writable(
             &request.target,
@@ -237,17 +225,7 @@ impl Inspection<'_> {
         if options.dry_run {
             return Ok(None);
         }
-        if request.existing == Existing::Replace
-            && held > 0
-            && !operator.confirm(&format!(
-                "Replace the target's keys, and delete about {} of them?",
-                self.census.surplus
-            ))
-        {
-            return Err(Failure::new("The plan was not confirmed.")
-                .advise("Answer y, or add --yes.")
-                .into());
-        }
+        self.confirm_replacement(held, operator)?;
         if let Some(users) = users {
             users.copy(&request.target, &self.target_shape, options)?;
         }
@@ -289,6 +267,39 @@ impl Inspection<'_> {
             allows_stale: request.allows_stale,
             timeout: options.timeout,
         }))
+    }
+
+    fn announce_method(&mut self, operator: &mut dyn Operator) -> Result<(Wishes, Choice)> {
+        let request = self.request;
+        let wishes = Wishes {
+            method: request.method,
+            follows: request.follows,
+            is_rate_limited: request.rate.is_some(),
+            allows_eviction: request.allows_eviction,
+        };
+        let choice = self.choose(wishes)?;
+        let reason = choice.reason.as_ref().map(|reason| format!(" (not as a replica: {reason})"));
+        operator.note(&format!(
+            "Method: {}{}",
+            choice.method.description(),
+            reason.unwrap_or_default()
+        ));
+        Ok((wishes, choice))
+    }
+
+    fn confirm_replacement(&self, held: u64, operator: &mut dyn Operator) -> Result<()> {
+        if self.request.existing == Existing::Replace
+            && held > 0
+            && !operator.confirm(&format!(
+                "Replace the target's keys, and delete about {} of them?",
+                self.census.surplus
+            ))
+        {
+            return Err(Failure::new("The plan was not confirmed.")
+                .advise("Answer y, or add --yes.")
+                .into());
+        }
+        Ok(())
     }
 
     /// Counts the target's keys, and says whether the source's fit.

@@ -1,7 +1,7 @@
 //! Why a piece of work stops, and whether starting it again can help. It must never hold a secret.
 
 use larder_admin::operation::{Failure, Remedy};
-use larder_admin::restore::values::shown;
+use larder_admin::replies::shown;
 use larder_admin::{Cause, Error};
 use larder_persist::rdb::{self, Reason};
 

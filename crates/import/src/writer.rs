@@ -9,7 +9,7 @@ use std::io::BufRead;
 use std::time::{Duration, Instant};
 
 use larder_admin::operation::{Failure, Remedy};
-use larder_admin::restore::values::shown;
+use larder_admin::replies::shown;
 use larder_admin::{Address, Connection, Error, Value};
 use larder_base::DatabaseSet;
 use larder_persist::rdb::{self, DumpError, Reason};

@@ -1,5 +1,7 @@
 //! One client: its bytes in both directions, and the steps by which its stream ends or moves.
 
+pub(crate) mod lanes;
+
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_forward::buffer::Buffer;
@@ -7,7 +9,7 @@ use larder_forward::trunk::proxied::{Opening, Remains, Standing};
 use larder_forward::trunk::scripts::Sources;
 use larder_forward::trunk::{Frame, Step, StreamId, TrunkError, WINDOW_BYTES, Window, attach};
 
-use crate::lanes::{Mode, Routing};
+use self::lanes::{Mode, Routing};
 use crate::trunks::{Direct, Trunk};
 use crate::{Action, ClientId, Proxy, TrunkId};
 

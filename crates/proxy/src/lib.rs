@@ -1,11 +1,11 @@
 //! The proxy as a state machine. Each client is a stream on a trunk to a node, which serves it like a connection of its own. Only with
-//! several shards does the proxy read requests, to send them to their owners on further streams (`lanes`). It must never know sockets or the clock.
+//! several shards does the proxy read requests, to send them to their owners on further streams (`clients::lanes`). It must never know sockets or the clock.
 //!
 //! The runtime reports what has happened to its sockets, and carries out the [`Action`]s. The proxy keeps no copy of what it has sent on
 //! that first stream, so only a node can let a stream go on elsewhere, by returning the bytes that have not run.
 
 mod clients;
-mod lanes;
+mod liveness;
 mod nodes;
 mod placement;
 mod silence;
@@ -24,7 +24,7 @@ use larder_forward::trunk::proxied::Standing;
 use rustc_hash::FxBuildHasher;
 
 use self::clients::Client;
-use self::lanes::Table;
+use self::clients::lanes::Table;
 pub use self::nodes::Failure;
 use self::nodes::Nodes;
 use self::trunks::Trunk;

@@ -5,8 +5,8 @@ use larder_cluster::NodeId;
 use larder_forward::trunk::proxied::{Directory, Standing};
 use larder_forward::trunk::{STREAMS_MAX, Step};
 
+use crate::clients::lanes::Mode;
 use crate::clients::{Client, Place, Stream};
-use crate::lanes::Mode;
 use crate::trunks::Trunk;
 use crate::{Action, ClientId, Proxy, TrunkId};
 

@@ -12,55 +12,8 @@ use crate::{Action, ClientId, Proxy, TICK_MS, TrunkId};
 
 /// A node doubts the requests that end a silence of a second, which costs a round trip.
 const PING_MS: i64 = 500 - TICK_MS / 2;
-/// A trunk that owes an answer for so long gets no new streams.
-const SILENT_MS: i64 = 1000;
 /// A trunk is given up after this long. TCP can take as long again as a cut to revive it, and a node may be in a long command.
 const SILENT_MS_MAX: i64 = 60_000;
-
-/// Whether a trunk's node answers.
-pub(crate) struct Liveness {
-    pinged_at: Millis,
-    /// When the first ping was sent after which nothing has arrived.
-    owed_since: Option<Millis>,
-    heard_at: Millis,
-    /// When it was opened, or last ended a silence.
-    answers_since: Millis,
-    /// No new connection reaches its node, while other nodes answer.
-    is_cut: bool,
-}
-
-impl Liveness {
-    pub fn new(now: Millis) -> Liveness {
-        Liveness {
-            pinged_at: now,
-            owed_since: Some(now),
-            heard_at: now,
-            answers_since: now,
-            is_cut: false,
-        }
-    }
-
-    #[inline]
-    pub fn note_arrival(&mut self, now: Millis) {
-        if self.is_silent(now) {
-            self.answers_since = now;
-        }
-        self.owed_since = None;
-        self.heard_at = now;
-        self.is_cut = false;
-    }
-
-    #[inline]
-    pub fn is_silent(&self, now: Millis) -> bool {
-        self.owed_since.is_some_and(|since| now.since(since) >= SILENT_MS)
-    }
-
-    /// Whether a client that last asked at that moment has done so after its link was cut, and while other nodes answer.
-    pub fn has_cut_off(&self, asked_at: Option<Millis>) -> bool {
-        self.is_cut
-            && asked_at.zip(self.owed_since).is_some_and(|(at, cut)| at.since(cut) >= TICK_MS)
-    }
-}
 
 impl Proxy {
     pub(crate) fn review_trunks(&mut self) {

@@ -12,7 +12,7 @@ use larder_forward::trunk::{
     Decoder, Frame, Growth, Step, TrunkError, UNSENT_BYTES_MAX, WINDOW_BYTES, Window, scripts,
 };
 
-use crate::silence::Liveness;
+use crate::liveness::Liveness;
 use crate::{Action, ByNumber, ClientId, Proxy, TrunkId};
 
 /// A node gets a further trunk for each silence that the earlier ones have not recovered from.

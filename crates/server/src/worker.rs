@@ -7,6 +7,7 @@
 
 mod accepting;
 mod batch;
+mod blocked_requests;
 pub mod certificate;
 mod doubt;
 mod draining;

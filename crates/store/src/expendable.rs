@@ -8,8 +8,6 @@ use rustc_hash::FxBuildHasher;
 
 use crate::kept::Kept;
 use crate::note;
-use crate::record::RecordRef;
-use crate::value::Kind;
 
 /// Which strings need no deadline to be evicted. A kept key stays all the same.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -35,21 +33,15 @@ impl Expendable {
         self.groups.as_ref().is_some_and(|groups| groups.has(db, key))
     }
 
+    /// Whether any group includes strings.
+    #[inline]
+    pub(crate) fn has_groups(&self) -> bool {
+        self.groups.is_some()
+    }
+
     /// Whether it includes the items of memcached clients.
     pub fn has_items(&self) -> bool {
         self.has_items
-    }
-
-    /// Only strings qualify, because a queue has no deadline either.
-    #[inline]
-    pub(crate) fn has(&self, db: u8, record: RecordRef<'_>) -> bool {
-        (self.has_items && db == 0 && record.note().is_some())
-            || (self.groups.is_some() && self.is_in_group(db, record))
-    }
-
-    #[inline(never)]
-    fn is_in_group(&self, db: u8, record: RecordRef<'_>) -> bool {
-        self.has_string(db, record.key()) && record.kind() == Kind::String
     }
 
     /// A number that tells these rules from others.

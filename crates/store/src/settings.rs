@@ -10,8 +10,8 @@ use crate::expendable::Expendable;
 use crate::kept::{Keeping, Kept};
 use crate::keyspace::DbIndex;
 use crate::record::RecordRef;
-use crate::value::Thresholds;
 use crate::value::module::bloom;
+use crate::value::{Kind, Thresholds};
 
 /// How the 24 eviction bits of a record are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -109,6 +109,20 @@ impl Settings {
 
     pub(crate) fn keeps_all_of(&self, db: DbIndex) -> bool {
         self.kept.as_ref().is_some_and(|kept| kept.has_all_of(db.0))
+    }
+}
+
+impl Expendable {
+    /// Only strings qualify, because a queue has no deadline either.
+    #[inline]
+    pub(crate) fn has(&self, db: u8, record: RecordRef<'_>) -> bool {
+        (self.has_items() && db == 0 && record.note().is_some())
+            || (self.has_groups() && self.is_in_group(db, record))
+    }
+
+    #[inline(never)]
+    fn is_in_group(&self, db: u8, record: RecordRef<'_>) -> bool {
+        self.has_string(db, record.key()) && record.kind() == Kind::String
     }
 }
 

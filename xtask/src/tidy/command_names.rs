@@ -15,6 +15,7 @@ const STREAM: &str = "it parses a stream from another server or from the journal
 
 /// The file below `crates`, the words that it may compare with, and the reason.
 const EXCEPTIONS: &[(&str, &[&str], &str)] = &[
+    ("commands/src/cache/options.rs", &["WAIT"], "it is an option of CACHE.GET"),
     ("commands/src/sharing.rs", &["INCR"], "it is an option of ZADD"),
     ("engine/src/regions/effect.rs", &["args.is(0)"], STREAM),
     ("engine/src/registry.rs", &["command.name"], "the registry finds rows by their names"),

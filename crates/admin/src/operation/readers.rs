@@ -7,7 +7,7 @@ use super::failure::Failure;
 use super::session::Session;
 use crate::info::Info;
 use crate::module_types::{find_key, may_hold, reads};
-use crate::restore::values::shown;
+use crate::replies::shown;
 
 /// Refuses to pair Valkey with Redis 7.4 or later, whose snapshots it does not read. The roles do not matter, because a failover
 /// swaps them.

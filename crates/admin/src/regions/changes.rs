@@ -22,7 +22,7 @@ use super::{
 };
 use crate::backup::counted;
 use crate::operation::{Failure, Operator, Options, Outcome};
-use crate::restore::values::shown;
+use crate::replies::shown;
 use crate::{Address, Pool, module_types};
 
 const POLL: Duration = Duration::from_millis(100);

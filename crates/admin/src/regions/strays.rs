@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::{Primary, in_databases, scan_until};
 use crate::Pool;
-use crate::restore::values::shown;
+use crate::replies::shown;
 
 /// One such key, which stands for all of its database.
 #[derive(Debug, Serialize)]

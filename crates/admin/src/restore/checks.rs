@@ -138,7 +138,7 @@ fn require_lengths(
     planned: &Map,
 ) -> Result<(), Failure> {
     let address = &owner.address;
-    let (longest, key) = (source.longest.0, values::shown(&source.longest.1));
+    let (longest, key) = (source.longest.0, crate::replies::shown(&source.longest.1));
     for name in ["proto-max-bulk-len", "client-query-buffer-limit"] {
         // A server may refuse CONFIG. It then reports a string that is too long when the string arrives.
         let limit = option(session, planned, owner.id, name);
@@ -232,7 +232,7 @@ pub fn require_nothing_else(session: &mut Session, source: &Source) -> Result<()
                     _ => {
                         return Err(occupied(format!(
                             "its key '{}' has another value",
-                            values::shown(&entry.key)
+                            crate::replies::shown(&entry.key)
                         )));
                     }
                 }

@@ -232,17 +232,7 @@ fn plan_data<'a>(
     if wanted.only_shard.is_none() {
         plan.warnings.extend(spreading::check(session, source, planned)?);
     }
-    if source.expired > 0 {
-        plan.warnings.push(format!(
-            "Left out because their TTL has passed: {}.",
-            counted(source.expired, "key")
-        ));
-    }
-    if !source.slots_with_ttl.is_empty() {
-        plan.warnings.push(
-            "Cached values that were invalidated after the files were written come back, and are served until their TTL ends.".to_owned(),
-        );
-    }
+    plan.warnings.extend(warnings_about_ttls(source));
     if existing == Existing::Replace {
         let text = format!(
             "Delete {}{} of the target, which holds {}",
@@ -304,6 +294,22 @@ fn plan_data<'a>(
     let first = plan.tasks.remove(0);
     plan.tasks.insert(0, first.after(move |session| to_set.set(session)));
     Ok(plan)
+}
+
+fn warnings_about_ttls(source: &Source) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if source.expired > 0 {
+        warnings.push(format!(
+            "Left out because their TTL has passed: {}.",
+            counted(source.expired, "key")
+        ));
+    }
+    if !source.slots_with_ttl.is_empty() {
+        warnings.push(
+            "Cached values that were invalidated after the files were written come back, and are served until their TTL ends.".to_owned(),
+        );
+    }
+    warnings
 }
 
 /// Each shard's primary, with a text that changes when it restarts or is promoted again.
@@ -403,7 +409,8 @@ fn write_keys(session: &mut Session, source: &Source, existing: Existing) -> Res
         }
         for (reply, key) in replies.into_iter().zip(keys) {
             connection.checked(reply).map_err(|error| {
-                let problem = format!("The key '{}' was refused by {error}", values::shown(key));
+                let problem =
+                    format!("The key '{}' was refused by {error}", crate::replies::shown(key));
                 Failure { problem, ..error.into() }
             })?;
         }

@@ -138,7 +138,7 @@ fn count_travelling(source: &Source, settings: &Settings) -> Result<(u64, u64), 
         if let Some(what) = obstacle(&entry) {
             let problem = format!(
                 "The key '{}' is {what}, which region {} cannot share.",
-                values::shown(&entry.key),
+                crate::replies::shown(&entry.key),
                 settings.own_name
             );
             let advice = format!("{OFFER} Otherwise restore into a server that is not a region, delete or rename such keys, and take a backup there.");

@@ -384,7 +384,7 @@ impl Source {
                 return Err(format!(
                     "The key '{}' of {path} is in an earlier file too. Name one file for each shard, or restore the \
                      files one after another with --merge",
-                    values::shown(&entry.key)
+                    crate::replies::shown(&entry.key)
                 ));
             }
             Content::Key(entry) => self.count(entry, now)?,

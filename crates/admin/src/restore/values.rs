@@ -71,11 +71,6 @@ pub(super) fn has_field_ttl(value: &Value) -> bool {
     matches!(value.as_ref(), ValueRef::Hash(hash) if hash.earliest_expiry().is_some())
 }
 
-/// The beginning of a key, fit for a message.
-pub fn shown(key: &[u8]) -> String {
-    key.get(..100).unwrap_or(key).escape_ascii().to_string()
-}
-
 /// The one command that replaces a key without deleting it first.
 pub fn whole(entry: &Entry) -> Result<Words, String> {
     let deadline = entry.deadline.map_or(0, |deadline| deadline.0).to_string().into_bytes();
@@ -159,8 +154,9 @@ fn length_of(value: &Value) -> Option<(&'static str, usize)> {
 
 /// The value as a payload of RESTORE, without the TTLs of fields.
 fn payload(entry: &Entry) -> Result<Vec<u8>, String> {
-    rdb::dump_without_field_ttl(&Payload::Boxed(entry.value.as_ref()))
-        .map_err(|error| format!("The key '{}' cannot be sent: {error}", shown(&entry.key)))
+    rdb::dump_without_field_ttl(&Payload::Boxed(entry.value.as_ref())).map_err(|error| {
+        format!("The key '{}' cannot be sent: {error}", crate::replies::shown(&entry.key))
+    })
 }
 
 /// The command that adds elements to a value of this type, and the arguments for each element.

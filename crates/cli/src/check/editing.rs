@@ -9,7 +9,7 @@ use std::io::{self, BufReader, BufWriter, Write};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use larder_admin::restore::values::shown;
+use larder_admin::replies::shown;
 use larder_persist::aof::Manifest;
 use larder_persist::aof::editing::{Checksums, copy};
 use larder_persist::check::CheckError;

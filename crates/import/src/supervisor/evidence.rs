@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use larder_admin::operation::{Failure, Operator};
-use larder_admin::restore::values::shown;
+use larder_admin::replies::shown;
 use larder_base::sort::CompactSort;
 
 use super::watch::Look;

@@ -9,12 +9,15 @@
 //!
 //! Each file is completely on disk before the manifest names the next one. `trial` tests this.
 
+mod increment;
+
 use std::collections::BTreeMap;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
+use self::increment::{Current, Health, Point};
 use super::log::{ANCESTRY, checksum_line, place_line};
 use super::manifest::{LogFile, Manifest, ManifestError, SEQ_MAX};
-use super::scan::{SECTOR, Scan};
+use super::scan::Scan;
 use crate::crc64::Crc64;
 use crate::disk::{Disk, DiskWriter, is_disk_full, replace};
 use crate::limits::MANIFEST_BYTES_MAX;
@@ -35,46 +38,9 @@ pub enum SetError {
     Manifest(String, ManifestError),
 }
 
-/// A place in the file that is written to.
-#[derive(Clone, Copy, Debug, Default)]
-struct Point {
-    len: u64,
-    mark: u64,
-    /// The sum since the last note.
-    crc: Crc64,
-    /// Bytes since the last note.
-    unsummed: u64,
-}
-
 /// A sync that the owner runs by itself, while it goes on writing.
 #[derive(Debug)]
 pub struct RunningSync(Point);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Health {
-    Sound,
-    /// A write failed: what follows `written` is rubbish.
-    Unwritten,
-    /// A sync failed: nobody knows what of what follows `lasting` is on disk.
-    Unsynced,
-}
-
-/// The increment that is written to.
-struct Current<W> {
-    file: LogFile,
-    /// Whether the manifest names it.
-    listed: bool,
-    writer: W,
-    /// Gathered, up to `gathered`.
-    pending: Vec<u8>,
-    gathered: Point,
-    written: Point,
-    lasting: Point,
-    health: Health,
-    seed: Crc64,
-    /// What the commands in it begin with, for which no mark stands, and at which byte.
-    first: (u64, Vec<u8>),
-}
 
 /// The files of one AOF and their manifest.
 pub struct LogSet<D: Disk> {
@@ -670,91 +636,6 @@ impl<D: Disk> Drop for LogSet<D> {
         if self.has_no_files() && self.disk.list().is_ok_and(is_alone) {
             let _ = self.disk.sync_folder().and_then(|()| self.disk.remove(&mark));
         }
-    }
-}
-
-impl Point {
-    fn advance(&mut self, bytes: &[u8]) {
-        self.len += bytes.len() as u64;
-        self.unsummed += bytes.len() as u64;
-        self.crc.update(bytes);
-    }
-}
-
-impl<W: DiskWriter> Current<W> {
-    /// What is there up to the point is on disk.
-    fn new(file: LogFile, writer: W, point: Point, seed: Crc64) -> Current<W> {
-        Current {
-            file,
-            listed: true,
-            writer,
-            pending: Vec::new(),
-            gathered: point,
-            written: point,
-            lasting: point,
-            health: Health::Sound,
-            seed,
-            first: (0, Vec::new()),
-        }
-    }
-
-    fn gather(&mut self, bytes: &[u8]) {
-        self.pending.extend_from_slice(bytes);
-        self.gathered.advance(bytes);
-    }
-
-    /// Gathers the note of what was gathered since the last.
-    fn note(&mut self) {
-        let line = checksum_line(self.gathered.crc, self.lasting.len);
-        self.gathered.len += line.len() as u64;
-        self.gathered.crc = self.seed;
-        self.gathered.unsummed = 0;
-        self.pending.extend_from_slice(&line);
-    }
-
-    fn check_health(&self) -> io::Result<()> {
-        match self.health {
-            Health::Sound => Ok(()),
-            _ => Err(io::Error::other("the log must be mended first")),
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.check_health()?;
-        if let Err(error) = self.writer.write_all(&self.pending) {
-            self.health = Health::Unwritten;
-            return Err(error);
-        }
-        self.pending.clear();
-        self.written = self.gathered;
-        Ok(())
-    }
-
-    /// Writes the most of a huge command without gathering it, since a copy would take as much memory; returns the rest, to
-    /// be gathered. Nothing may be pending. What is written so ends where a sector does: the file may end elsewhere only
-    /// behind a note, or the scan could not tell whether a power cut left a hole.
-    fn write_ahead<'b>(&mut self, bytes: &'b [u8]) -> io::Result<&'b [u8]> {
-        assert!(self.pending.is_empty(), "commands are written in order");
-        let beyond = (self.gathered.len + bytes.len() as u64) % SECTOR;
-        let beyond = usize::try_from(beyond).unwrap_or(usize::MAX);
-        let (most, rest) = bytes.split_at(bytes.len().saturating_sub(beyond));
-        if let Err(error) = self.writer.write_all(most) {
-            self.health = Health::Unwritten;
-            return Err(error);
-        }
-        self.gathered.advance(most);
-        Ok(rest)
-    }
-
-    fn sync(&mut self) -> io::Result<()> {
-        // After a failure, a sync that succeeds says nothing about the bytes before it.
-        assert!(self.health == Health::Sound && self.pending.is_empty(), "a flush precedes a sync");
-        if let Err(error) = self.writer.sync() {
-            self.health = Health::Unsynced;
-            return Err(error);
-        }
-        self.lasting = self.written;
-        Ok(())
     }
 }
 

@@ -418,30 +418,12 @@ impl Bus {
                 server.engine().deliver_to_shard(&channel, &message, is_relayed);
             }
             Action::Deliver { channel, message, from, number, .. } => {
-                server.node().change_messages(|history| {
-                    history.receive((from, number), &channel, &message, now());
-                    server.engine().publish(&channel, &message);
-                });
+                deliver(&*server, (from, number), &channel, &message);
             }
             Action::CountMessages { from, base, last } => {
-                let table = server.cluster().table();
-                let has_restarted = server.node().change_messages(|history| {
-                    history.retain(|id| table.node(id).is_some());
-                    history.note_count(from, base, last, now())
-                });
-                // The clients that write to it on lanes need no link from here, whose end would tell.
-                if has_restarted {
-                    server.cluster().losses.note_disconnection(from);
-                }
+                count_messages(&*server, from, base, last)
             }
-            Action::Log(level, line) => match level {
-                LogLevel::Debug => {
-                    crate::system::log::line(crate::system::log::Level::Debug, &line)
-                }
-                LogLevel::Verbose => crate::system::log::verbose(&line),
-                LogLevel::Notice => notice(&line),
-                LogLevel::Warning => warning(&line),
-            },
+            Action::Log(level, line) => log(level, &line),
             Action::Route(table) => {
                 // First, so that a node which lacks the settings never serves by the new table.
                 held_settings::observe(&*server);
@@ -722,4 +704,37 @@ fn follow(server: &dyn ClusterHost, primary: Primary) {
         return;
     }
     server.node().exclusively(|states| roles::follow(server, states, primary, false));
+}
+
+fn deliver(
+    server: &dyn ClusterHost,
+    origin: (NodeId, Option<u64>),
+    channel: &[u8],
+    message: &[u8],
+) {
+    server.node().change_messages(|history| {
+        history.receive(origin, channel, message, now());
+        server.engine().publish(channel, message);
+    });
+}
+
+fn count_messages(server: &dyn ClusterHost, from: NodeId, base: u64, last: u64) {
+    let table = server.cluster().table();
+    let has_restarted = server.node().change_messages(|history| {
+        history.retain(|id| table.node(id).is_some());
+        history.note_count(from, base, last, now())
+    });
+    // The clients that write to it on lanes need no link from here, whose end would tell.
+    if has_restarted {
+        server.cluster().losses.note_disconnection(from);
+    }
+}
+
+fn log(level: LogLevel, line: &str) {
+    match level {
+        LogLevel::Debug => crate::system::log::line(crate::system::log::Level::Debug, line),
+        LogLevel::Verbose => crate::system::log::verbose(line),
+        LogLevel::Notice => notice(line),
+        LogLevel::Warning => warning(line),
+    }
 }

@@ -4,8 +4,10 @@
 use std::path::Path;
 use std::{fs, io};
 
+use larder_persist::disk::Disk;
 use parking_lot::Mutex;
 
+use super::files::FolderDisk;
 use crate::config::folder::{Draft, SHARED};
 
 const REASON_BYTES_MAX: usize = 256;
@@ -66,7 +68,7 @@ impl Incomplete {
         let _writing = self.writing.lock();
         let name = file_name(dbfilename);
         if Path::new(&name).exists() {
-            fs::remove_file(name)?;
+            FolderDisk::at(Path::new(".")).remove(&name)?;
         }
         *self.reason.lock() = None;
         Ok(())

@@ -119,6 +119,27 @@ impl Forwarder {
         }
     }
 
+    /// Whether a request cannot even be planned yet.
+    #[inline]
+    fn cannot_plan_yet(
+        &mut self,
+        turn: Turn<'_>,
+        (client, token): (&Client, u64),
+        entry: Entry,
+    ) -> bool {
+        if entry.command.rules.forwarding == Forwarding::Confirms
+            && awaits_successor(turn.server, &client.session.replication, turn.now)
+        {
+            self.touch_soon(token);
+            return true;
+        }
+        // Planning ends the transaction, so one that runs alone must wait before that.
+        !self.view.topology.is_one_shard
+            && !client.connection.replies.is_empty()
+            && entry.is_exec
+            && runs_alone(turn.server, client)
+    }
+
     /// Forwards a request that has passed the gate of the user's rights. `random` is a random number.
     pub fn forward(
         &mut self,
@@ -134,21 +155,10 @@ impl Forwarder {
         self.refresh(turn);
         self.update_profile(turn, client, token);
         self.end_watch(turn, client);
+        if self.cannot_plan_yet(turn, (client, token), entry) {
+            return Taken::NotYet;
+        }
         let session = &client.session;
-        if entry.command.rules.forwarding == Forwarding::Confirms
-            && awaits_successor(turn.server, &session.replication, turn.now)
-        {
-            self.touch_soon(token);
-            return Taken::NotYet;
-        }
-        // Planning ends the transaction, so one that runs alone must wait before that.
-        if !self.view.topology.is_one_shard
-            && !client.connection.replies.is_empty()
-            && entry.is_exec
-            && runs_alone(turn.server, client)
-        {
-            return Taken::NotYet;
-        }
         let is_unsharded = turn.server.node.engine.keyspace.is_unsharded(session.db);
         let planner = Planner {
             is_unsharded,

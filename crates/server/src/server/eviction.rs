@@ -82,6 +82,16 @@ impl Server {
         self.node.config().maxmemory.saturating_add(tier)
     }
 
+    /// The limit for a step that begins now, and how far it goes below that. `last` has the start and the yield of the former one.
+    #[inline]
+    fn limit_and_headroom(&self, last: Option<(Instant, usize)>, now: Instant) -> (usize, usize) {
+        let resting = BACKLOG.get().and_then(|backlog| backlog.limit(now));
+        let limit = self.node.maxmemory.load(Ordering::Relaxed).max(resting.unwrap_or(0));
+        let most = headroom(limit, self.memory_marks.at_start.load(Ordering::Relaxed));
+        let pace = |(at, freed)| paced(most, freed, now.saturating_duration_since(at));
+        (limit, last.map_or(most, pace))
+    }
+
     /// Evicts until as much has gone as memory was above the limit, and the `headroom`, or patience ends: then a later call goes on with
     /// it. What telling of that takes (invalidations, the journal) is nobody's reason to go. False if nothing more can
     /// go. While writes are held back the data stands still, and commands that may run go on; so it is while data is loading, of
@@ -242,12 +252,7 @@ impl Server {
         let Evictor { pool, excess_pool, usual_bytes, last } =
             &mut **kept.as_deref_mut().unwrap_or(&mut fresh).get_or_insert_default();
         let (mut looked, mut vain, mut found) = (0u32, 0u32, true);
-        let resting = BACKLOG.get().and_then(|backlog| backlog.limit(begun));
-        let limit = self.node.maxmemory.load(Ordering::Relaxed).max(resting.unwrap_or(0));
-        let headroom = headroom(limit, self.memory_marks.at_start.load(Ordering::Relaxed));
-        let headroom = last.map_or(headroom, |(at, freed)| {
-            paced(headroom, freed, begun.saturating_duration_since(at))
-        });
+        let (limit, headroom) = self.limit_and_headroom(*last, begun);
         let goal = limit - headroom;
         let wanted = match self.node.memory_above(limit) {
             0 => return true,

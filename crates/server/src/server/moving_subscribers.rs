@@ -2,9 +2,9 @@
 
 use larder_base::glob;
 use larder_base::time::Millis;
-use larder_forward::messages::{Gap, Heard};
+use larder_forward::messages::Gap;
 use larder_forward::subscriptions::Change;
-use larder_forward::ticket::Listening;
+use larder_forward::ticket::{Heard, Listening};
 
 use super::Server;
 use crate::client::names::Names;

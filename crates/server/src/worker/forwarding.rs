@@ -1,22 +1,20 @@
 //! Where a worker's event loop meets its forwarder: requests go in, and connections with due replies come out.
 
 use larder_base::Slot;
-use larder_base::time::Millis;
 use larder_commands::rules::{ScriptForm, Special, Undo};
 use larder_commands::{Args, Flags};
 use larder_engine::registry::Entry;
 use larder_forward::request::{Request, Route};
 use larder_forward::scan;
 use larder_forward::trunk::{BLOCKED_AS, FINAL};
-use larder_forward::waiting::Timeout;
 use larder_net::Event;
 use larder_protocol::encode_command;
 use larder_script::ScriptDigest;
 use parking_lot::MutexGuard;
 
 use super::Worker;
+use super::blocked_requests::{remaining_request, takes_job};
 use super::serving::Ran;
-use super::silent_trunks::takes_job;
 use crate::blocking::Waiter;
 use crate::client::connection::Client;
 use crate::client::flow::Peer;
@@ -263,17 +261,6 @@ fn backlog_max(node: &Node, forwarding: &Forwarding) -> usize {
         }
         _ => BACKLOG_BYTES_MAX,
     }
-}
-
-/// The words of a blocked request, with what is left of its timeout.
-pub(super) fn remaining_request(waiter: &Waiter, now: Millis) -> Vec<Vec<u8>> {
-    let words: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
-    let timeout = Timeout::of(waiter.entry.command.rules.forwarding, Args::new(&words));
-    let mut args = waiter.args.clone();
-    if let Some((timeout, deadline)) = timeout.zip(waiter.deadline) {
-        timeout.shorten(&mut args, deadline.since(now));
-    }
-    args
 }
 
 /// Tells the entry node what the output of a stream's request, which begins at `start`, does not show.

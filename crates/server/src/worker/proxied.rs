@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use larder_base::time::Millis;
 use larder_forward::losses::Doubt;
-use larder_forward::messages::{Gap, Heard};
+use larder_forward::messages::Gap;
+use larder_forward::ticket::Heard;
 use larder_forward::trunk::Step;
 use larder_forward::trunk::proxied::UNRUN_BYTES_MAX;
 use larder_protocol::encode_command;
 use parking_lot::MutexGuard;
 
 use super::Worker;
-use super::forwarding::remaining_request;
+use super::blocked_requests::remaining_request;
 use crate::client::connection::Client;
 use crate::client::flow::{Peer, Wait};
 use crate::client::session::{ReplyMode, Session};

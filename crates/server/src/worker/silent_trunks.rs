@@ -4,15 +4,14 @@
 use std::sync::Arc;
 
 use larder_base::time::Millis;
-use larder_commands::{Args, Flags};
+use larder_commands::Args;
 use larder_engine::Engine;
 use larder_forward::waiting::Timeout;
 use larder_protocol::{Value, encode_command};
 use parking_lot::MutexGuard;
 
 use super::Worker;
-use super::forwarding::remaining_request;
-use crate::blocking::Waiter;
+use super::blocked_requests::{remaining_request, takes_job};
 use crate::client::connection::Client;
 use crate::client::flow::{Peer, Wait};
 use crate::client::trunk::Trunk;
@@ -38,11 +37,6 @@ struct Suspended {
     token: u64,
     len: usize,
     since: Millis,
-}
-
-/// Whether a blocked request would take something that another client could get.
-pub(super) fn takes_job(waiter: &Waiter) -> bool {
-    !waiter.keys.is_empty() && !waiter.starts_over && waiter.entry.command.flags.has(Flags::WRITE)
 }
 
 impl Worker {

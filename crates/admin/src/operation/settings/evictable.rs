@@ -16,7 +16,7 @@ use crate::operation::consent::{Harm, Risk};
 use crate::operation::exposure;
 use crate::operation::failure::Failure;
 use crate::operation::session::Session;
-use crate::restore::values::shown;
+use crate::replies::shown;
 
 /// The most keys that a warning shows.
 const SAMPLES_SHOWN: usize = 8;

@@ -11,7 +11,7 @@ use crate::backup::counted;
 use crate::eviction_rules::EvictionRules;
 use crate::operation::{Failure, Harm, Risk};
 use crate::regions::{Primary, in_databases, scan};
-use crate::restore::values::shown;
+use crate::replies::shown;
 use crate::{Address, replies};
 
 /// What becomes of the shared keys of a joining region.

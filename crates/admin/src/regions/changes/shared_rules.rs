@@ -9,7 +9,7 @@ use larder_store::kept::{Kept, known};
 use super::{Found, Operation};
 use crate::eviction_rules::{EvictionRules, Key, ValueKind};
 use crate::operation::{Change, Confirmed, Failure, Harm, Risk, Session, change_settings};
-use crate::restore::values::shown;
+use crate::replies::shown;
 use crate::{Address, kept};
 
 /// The name of the group for rules that a region takes over.

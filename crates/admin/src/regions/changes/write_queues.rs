@@ -5,7 +5,7 @@ use larder_regions::{SOLE_QUEUE_CURE, Settings};
 use super::{Found, Operation};
 use crate::operation::Failure;
 use crate::regions::{Primary, in_databases, scan};
-use crate::restore::values::shown;
+use crate::replies::shown;
 
 impl Operation<'_> {
     /// Refuses settings under which the writes of a running application would begin to fail.
