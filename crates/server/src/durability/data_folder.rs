@@ -88,7 +88,9 @@ fn prepare(server: &dyn DurabilityHost, found: Option<Gap>) -> Result<Load, Stri
     let contents = folder.look(id.as_deref());
     let contents = Contents { gap: found.or(contents.gap), ..contents };
     // Looking for the other nodes takes time.
-    let can_sync = contents.gap.is_some() && config.appendonly && siblings::is_one_running(&nodes);
+    let can_sync = contents.gap.is_some()
+        && config.appendonly
+        && siblings::has_one_loaded(server.node(), &nodes);
     let plan = decide(Event::Start, contents, options(&config), Role { can_sync, ..role });
     let plan = plan.map_err(|refusal| explain(refusal, &folder, &config.dir))?;
     carry_out(&config, &plan, None).map_err(|error| error.to_string())?;
