@@ -151,13 +151,14 @@ impl KeyGroups {
         if group.keeps && group.evicts {
             return Err(format!("the group '{name}' cannot have both keep and evict"));
         }
-        if let Some(known) = self.0.remove(name) {
+        if let Some(mut known) = self.0.remove(name) {
             // The advice to add a prefix with `keep` must also work for a group that has a share.
             group.share = group.share.or(known.share).filter(|_| group.keeps);
+            known.share = known.share.and(group.share);
             let form = |it: &Group| (it.effect(name), it.prefixes.is_empty(), it.databases.clone());
             if form(&known) != form(&group) {
                 return Err(format!(
-                    "the group '{name}' is defined twice, and a repeat may only add prefixes"
+                    "the group '{name}' is defined twice, and a repeat may only add prefixes or change its share"
                 ));
             }
             group.prefixes.extend(known.prefixes);

@@ -76,10 +76,12 @@ fn next_victim(
 }
 
 impl Server {
-    /// The bytes that the shares of key groups refer to: `maxmemory`, and the part of the storage tier that values may fill.
+    /// The bytes that the shares of key groups refer to: what `maxmemory` leaves for keys, and the part of the storage tier that values may fill.
     pub fn room_for_shares(&self) -> u64 {
         let tier = self.tier.get().map_or(0, |tier| tier.storage.usage().limit / 5 * 4);
-        self.node.config().maxmemory.saturating_add(tier)
+        let limit = self.node.config().maxmemory;
+        let fixed = (self.memory_marks.at_start.load(Ordering::Relaxed) as u64).min(limit / 2);
+        (limit - fixed).saturating_add(tier)
     }
 
     /// The limit for a step that begins now, and how far it goes below that. `last` has the start and the yield of the former one.
