@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use larder_config::key_groups::{self, KeyGroups};
 use larder_remote::{Connection, Error};
 use larder_store::expendable::Expendable;
-use larder_store::kept::Kept;
+use larder_store::kept::{Keeping, Kept};
 
 use crate::backup::counted;
 use crate::info::{Evicts, Info};
@@ -124,6 +124,21 @@ impl EvictionRules {
         self.kept.as_ref().is_some_and(|kept| kept.has(db, name))
     }
 
+    /// The position and the percentage of the share within which a key is kept, if it has a TTL.
+    #[must_use]
+    pub fn share_of(&self, db: u8, name: &[u8]) -> Option<(usize, u8)> {
+        let kept = self.kept.as_ref().filter(|_| self.evicts != Evicts::Nothing)?;
+        let Keeping::InShare(position) = kept.keeping(db, name)? else { return None };
+        Some((position, kept.shares().get(position)?.percent))
+    }
+
+    /// The share within which these rules keep a key that the `former` rules never evict.
+    #[must_use]
+    pub fn limits(&self, former: &EvictionRules, key: Key<'_>) -> Option<(usize, u8)> {
+        let was_safe = || !former.may_evict(key) && former.share_of(key.db, key.name).is_none();
+        self.share_of(key.db, key.name).filter(|_| key.has_ttl && was_safe())
+    }
+
     /// Whether a full server may evict the key.
     #[must_use]
     pub fn may_evict(&self, key: Key<'_>) -> bool {
@@ -171,6 +186,9 @@ pub struct Exposed {
     /// The number of keys for each database and prefix.
     prefixes: BTreeMap<(u8, Vec<u8>), u64>,
     keys: u64,
+    /// The bytes of the keys in each share.
+    shared: BTreeMap<usize, u64>,
+    exceeds_share: bool,
 }
 
 impl Exposed {
@@ -184,6 +202,22 @@ impl Exposed {
             *self.prefixes.entry(prefix).or_default() += 1;
         }
         self.keys += 1;
+    }
+
+    /// Counts a key of so many `bytes` if it no longer fits into its share of the target's `memory`.
+    pub fn add_to_share(
+        &mut self,
+        (db, name): (u8, &[u8]),
+        bytes: u64,
+        share: (usize, u8),
+        memory: u64,
+    ) {
+        let total = self.shared.entry(share.0).or_default();
+        *total = total.saturating_add(bytes);
+        if *total > memory / 100 * u64::from(share.1) {
+            self.exceeds_share = true;
+            self.add(db, name);
+        }
     }
 
     /// Whether it has counted no key.
@@ -205,9 +239,19 @@ impl Exposed {
             listed += "\n  - further prefixes, which `larder keys` shows";
         }
         let (least, keys) = (if is_whole { "" } else { "at least " }, counted(self.keys, "key"));
+        let shares = match self.exceeds_share {
+            true => {
+                " Some exceed their group's share: raise maxmemory, or the share with `keep=N%`."
+            }
+            false => "",
+        };
         [
-            format!("Once it is full, the target could evict {least}{keys} that the source is not known to evict. Their names begin with:{listed}"),
-            "Keep those that are no cache entries with `larder cluster key-group add ADDRESS NAME prefix=TEXT keep`.".to_owned(),
+            format!(
+                "Once it is full, the target could evict {least}{keys} that the source is not known to evict. Their names begin with:{listed}"
+            ),
+            format!(
+                "Keep those that are no cache entries with `larder cluster key-group add ADDRESS NAME prefix=TEXT keep`.{shares}"
+            ),
         ]
     }
 }

@@ -21,6 +21,8 @@ const LISTING_TIME: Duration = Duration::from_secs(3);
 /// A search through the source's keys.
 struct Search<'a> {
     target: EvictionRules,
+    /// The sum of the target's limits.
+    memory: u64,
     selection: &'a Selection,
     rate: Option<Rate>,
     exposed: Exposed,
@@ -43,6 +45,7 @@ pub fn check(
             &mut target.endpoint.open(&limited.address)?,
             &limited.info,
         )?,
+        memory: target.shape.shards.iter().filter_map(|shard| shard.info.memory_limit()).sum(),
         selection,
         rate: rate.map(Rate::new),
         exposed: Exposed::default(),
@@ -106,12 +109,13 @@ impl Search<'_> {
             .keys
             .iter()
             .map(Vec::as_slice)
-            .filter(|name| !self.target.keeps(db, name))
+            .filter(|name| !self.target.keeps(db, name) || self.target.share_of(db, name).is_some())
             .collect();
         let questions =
             names.iter().flat_map(|name| [vec![b"PTTL".as_slice(), name], vec![b"TYPE", name]]);
         wire.select(page.db)?;
         let answers = wire.connection.pipeline(&questions.collect::<Vec<_>>())?;
+        let mut limited = Vec::new();
         for (name, [ttl, kind]) in names.iter().zip(answers.as_chunks().0) {
             // The key may have expired, or be on its way to another shard.
             let Some(ttl) = ttl.as_integer().filter(|ttl| *ttl >= -1) else { continue };
@@ -120,6 +124,14 @@ impl Search<'_> {
             if self.target.may_evict(key) && !former.may_evict(Key { db: from, ..key }) {
                 self.exposed.add(db, name);
             }
+            limited.extend(self.target.limits(former, key).map(|share| (key, share)));
+        }
+        let questions =
+            limited.iter().map(|(key, _)| vec![b"MEMORY".as_slice(), b"USAGE", key.name]);
+        let sizes = wire.connection.pipeline(&questions.collect::<Vec<_>>())?;
+        for ((key, share), size) in limited.into_iter().zip(sizes) {
+            let bytes = size.as_integer().and_then(|it| u64::try_from(it).ok()).unwrap_or(0);
+            self.exposed.add_to_share((key.db, key.name), bytes, share, self.memory);
         }
         Ok(())
     }

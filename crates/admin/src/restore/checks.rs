@@ -8,7 +8,7 @@ use larder_store::Thresholds;
 
 use super::planned::{eviction_rules, option};
 use super::room::Demand;
-use super::source::Source;
+use super::source::{Source, memory_of};
 use super::{Existing, in_batches, now, values};
 use crate::backup::counted;
 use crate::backup::settings::Map;
@@ -76,6 +76,7 @@ fn require_protection(
     if sources.iter().all(|former| target.may_expose(former) == [false; 2]) {
         return Ok(Vec::new());
     }
+    let memory = survey.layout.owners().filter_map(|it| survey.info(it.id)?.memory_limit()).sum();
     let (mut exposed, now) = (Exposed::default(), now());
     session.operator.progress("Looking for keys that the target could evict.");
     source.each_key(|entry| {
@@ -86,6 +87,11 @@ fn require_protection(
             && sources.iter().any(|it| !it.may_evict(key))
         {
             exposed.add(db, key.name);
+        } else if let Some(share) = sources.iter().find_map(|it| target.limits(it, key))
+            && !values::has_expired(&entry, now)
+        {
+            let name = entry.key.clone();
+            exposed.add_to_share((db, &name), memory_of(entry), share, memory);
         }
         Ok(())
     })?;

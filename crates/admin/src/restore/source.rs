@@ -200,6 +200,9 @@ impl Source {
     fn choose(&mut self, folder: Place, manifest: Manifest) -> Vec<Listed> {
         let listed = |shard| Listed::of(shard, manifest.unsharded(), &folder);
         let listed = manifest.shards.iter().map(listed).collect();
+        if manifest.unfinished.is_some() {
+            self.warnings.insert(format!("The backup in {folder} holds {}.", manifest.contents()));
+        }
         self.backups.push(Backup { folder, manifest });
         listed
     }
@@ -449,7 +452,7 @@ impl Source {
 }
 
 /// The memory that a key takes on a server, measured by building its record.
-fn memory_of(Entry { key, value, deadline, .. }: Entry) -> u64 {
+pub(super) fn memory_of(Entry { key, value, deadline, .. }: Entry) -> u64 {
     (Record::loaded(&key, value, deadline).as_ref().total_usage() + table::BYTES_PER_KEY) as u64
 }
 

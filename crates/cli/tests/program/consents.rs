@@ -35,6 +35,24 @@ fn keys_that_their_source_never_evicts_need_a_group_or_a_flag() {
     }
 }
 
+#[test]
+fn sessions_that_exceed_their_share_need_a_flag() {
+    let mut it = Operated::start("a", "cluster-enabled no");
+    it.add(PROGRAM, CACHE);
+    it[1].ask(["CONFIG", "SET", "key-groups", "sessions prefix=sess: keep=1%"]);
+    for number in 0..20 {
+        it[0].ask(["SET", &format!("sess:{number}"), &"x".repeat(100_000), "EX", "900"]);
+    }
+    let place = it.folder.path("backup").display().to_string();
+    it.expect(&format!("backup @0 {place} --yes"), 0, &[]);
+    for line in ["import @0 @1 --yes".to_owned(), format!("cluster restore @1 {place} --yes")] {
+        let output = run(&it.fill_in(&line).split_whitespace().collect::<Vec<_>>());
+        let refusal = String::from_utf8(output.stderr).unwrap();
+        assert!(refusal.contains("'sess:'") && refusal.contains("keep=N%"), "{refusal}");
+        assert_eq!(it[1].ask("DBSIZE"), 0);
+    }
+}
+
 /// Applies a file with these further fields to the only node.
 #[track_caller]
 fn apply(it: &Operated, fields: &str, code: i32, phrases: &[&str]) {
