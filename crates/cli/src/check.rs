@@ -80,7 +80,11 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         return crate::finish(editing::fix_checksums(path).map(say));
     }
     if arguments.accept_loss {
-        return crate::finish(editing::accept_loss(path).map(say));
+        // A manifest cannot make up for a damaged or missing file, so the usual check follows.
+        let accepted = editing::accept_loss(path);
+        if accepted.is_err() || verify(path, &mut Finder::default()).is_ok() {
+            return crate::finish(accepted.map(say));
+        }
     }
     let mut finder = Finder::default();
     let (verified, deletions) = (verify(path, &mut finder), finder.found());

@@ -22,6 +22,8 @@ fn the_mark_outlasts_a_restart_and_stops_backups_until_it_is_accepted() {
     it.nodes[0].start_again().unwrap();
     it.expect("status @0", 1, &["incomplete", "a restore"]);
     it.expect(&backup, 1, &["would take the place"]);
+    let apart = format!("backup @0 {} --yes", it.folder.path("apart").display());
+    it.expect(&apart, 0, &["(incomplete data, because a restore had not ended)"]);
     it.expect("fix @0 --yes", 1, &["--accept-loss"]);
     it.expect("fix @0 --yes --accept-loss", 0, &[]);
     it.expect(&backup, 0, &[]);
@@ -113,6 +115,9 @@ fn an_aof_with_a_missing_part_is_refused_until_that_is_accepted() {
             fs::remove_file(&manifest).unwrap();
         }
     }
+    fs::remove_file(aof_file(&server, ".incr.aof")).unwrap();
+    let output = run(&["check", manifest.to_str().unwrap(), "--accept-loss"]);
+    assert!(!output.status.success(), "{output:?}");
 }
 
 #[test]
@@ -130,4 +135,29 @@ fn a_cluster_node_sets_an_incomplete_aof_aside_and_syncs() {
         client.ask_any("READONLY") == "OK" && client.ask_any("GET last") == "1"
     });
     it.expect_soon("status @0", 0, &["has not loaded this data"]);
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn nodes_whose_files_are_all_incomplete_do_not_start_empty() {
+    let mut it = Operated::start("abc", "appendonly yes");
+    it.expect("apply @0 @1 @2 --shards 1 --replicas 2 --yes", 0, &["3 keepers"]);
+    let primary = it.primaries()[0];
+    it[primary].ask("SET key 1");
+    assert_eq!(it[primary].ask("WAIT 2 0"), 2);
+    it.expect("shutdown @0 --yes", 0, &[]);
+    std::thread::scope(|scope| {
+        for node in &mut it.nodes {
+            node.wait().unwrap();
+            let file = fs::File::options().write(true).open(aof_file(node, ".incr.aof")).unwrap();
+            file.set_len(file.metadata().unwrap().len() - 1).unwrap();
+            scope.spawn(move || {
+                // A node answers while it waits for the others.
+                if node.start_again().is_ok() {
+                    node.wait().unwrap();
+                }
+                assert!(node.log().contains("--accept-loss"), "{}", node.log());
+            });
+        }
+    });
 }
