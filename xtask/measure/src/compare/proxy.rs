@@ -200,10 +200,10 @@ impl Bench {
 
     fn twemproxy<'s>(&self, servers: &'s [Server]) -> Result<Route<'s>> {
         let port = free_port();
-        let nodes: Vec<_> = servers.iter().map(|it| format!("\"{}:1\"", it.address())).collect();
+        let nodes: Vec<_> = servers.iter().map(|it| format!("   - {}:1\n", it.address())).collect();
         let text = format!(
-            "cache:\n  listen: 127.0.0.1:{port}\n  redis: true\n  hash: murmur\n  servers: [{}]\n",
-            nodes.join(", ")
+            "cache:\n  listen: 127.0.0.1:{port}\n  redis: true\n  hash: murmur\n  servers:\n{}",
+            nodes.concat()
         );
         let (file, stats) = (self.folder.file("twemproxy.yml", &text), free_port().to_string());
         let words = ["-c", &file, "-a", "127.0.0.1", "-s", &stats, "-v", "0"];
