@@ -34,9 +34,9 @@ pub struct Manifest {
     /// The cluster was in no-loss mode.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_loss: bool,
-    /// The restore or import that had not ended, so that the source's data was incomplete.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unfinished: Option<String>,
+    /// A restore or an import had not ended, so the source's data was incomplete.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
     /// The keys of these databases count as those of slot 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     unsharded_databases: Vec<u8>,
@@ -113,7 +113,7 @@ impl Manifest {
             shards,
             origin: BTreeSet::new(),
             no_loss: false,
-            unfinished: None,
+            is_partial: false,
             unsharded_databases: Vec::new(),
             settings,
             settings_sha256,
@@ -143,9 +143,10 @@ impl Manifest {
     pub fn contents(&self) -> String {
         let bytes = self.shards.iter().fold(0, |sum: u64, shard| sum.saturating_add(shard.bytes));
         let count = |map: &Option<BTreeMap<_, _>>| map.as_ref().map_or(0, |map| map.len() as u64);
-        let caveat = self.unfinished.as_ref().map_or(String::new(), |reason| {
-            format!(" (incomplete data, because {} had not ended)", reason.escape_debug())
-        });
+        let caveat = match self.is_partial {
+            true => " (incomplete data, because a restore or an import had not ended)",
+            false => "",
+        };
         format!(
             "{} in {}, {} and {}{caveat}",
             counted(self.keys(), "key"),

@@ -180,7 +180,7 @@ fn save(
         keep.inspect(|_| own.remove_folder_if_empty());
     })?;
     manifest.origin = origin.names.clone();
-    manifest.unfinished = incomplete::reason(session.survey());
+    manifest.is_partial = incomplete::reason(session.survey()).is_some();
     manifest.no_loss = session.layout().is_no_loss;
     manifest.set_unsharded(session.layout().unsharded());
     // The files stay if this fails, because a store may have accepted the manifest without saying so.

@@ -200,7 +200,7 @@ impl Source {
     fn choose(&mut self, folder: Place, manifest: Manifest) -> Vec<Listed> {
         let listed = |shard| Listed::of(shard, manifest.unsharded(), &folder);
         let listed = manifest.shards.iter().map(listed).collect();
-        if manifest.unfinished.is_some() {
+        if manifest.is_partial {
             self.warnings.insert(format!("The backup in {folder} holds {}.", manifest.contents()));
         }
         self.backups.push(Backup { folder, manifest });

@@ -23,7 +23,7 @@ fn the_mark_outlasts_a_restart_and_stops_backups_until_it_is_accepted() {
     it.expect("status @0", 1, &["incomplete", "a restore"]);
     it.expect(&backup, 1, &["would take the place"]);
     let apart = format!("backup @0 {} --yes", it.folder.path("apart").display());
-    it.expect(&apart, 0, &["(incomplete data, because a restore had not ended)"]);
+    it.expect(&apart, 0, &["(incomplete data, because"]);
     it.expect("fix @0 --yes", 1, &["--accept-loss"]);
     it.expect("fix @0 --yes --accept-loss", 0, &[]);
     it.expect(&backup, 0, &[]);
