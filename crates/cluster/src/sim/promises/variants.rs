@@ -27,7 +27,7 @@ const OF_FAILOVER: &[(Flaw, Run, u64)] = &[
     (Flaw::SuccessorIgnoresLease, run_with_keepers, 290),
     (Flaw::ReplacedNodeIsNotTold, run_with_keepers, 4),
     (Flaw::RescueForgetsSilentNodes, run_with_keepers, 20),
-    (Flaw::AppointedNodeSkipsComparison, run_with_keepers, 219),
+    (Flaw::AppointedNodeSkipsComparison, run_with_keepers, 372),
     (Flaw::LostMajorityIsNotReported, run_with_keepers, 212),
     (Flaw::LostWritesAreJudgedByFlags, run_with_keepers, 20),
     (Flaw::CandidatesOutbidEachOther, crash_among_five_copies, 0),
@@ -102,7 +102,7 @@ fn missed(variants: &[(Flaw, Run, u64)], counts: fn(&str) -> bool) -> Vec<Flaw> 
         match caught {
             Some((seed, why)) => {
                 println!("{flaw:?} fails seed {seed}: {why}");
-                assert_eq!(run(seed, false), Ok(()), "seed {seed} also fails without {flaw:?}");
+                assert_eq!(run(seed, true), Ok(()), "seed {seed} also fails without {flaw:?}");
             }
             None => missed.push(flaw),
         }
