@@ -9,6 +9,7 @@ from decimal import Decimal
 from http import HTTPStatus
 from typing import Any
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import pydantic
 import redis
@@ -51,6 +52,11 @@ class Arguments(unittest.TestCase):
             seen.add(expected := repr((tuple(args), options)))
             assert read(*args, **options) == expected
         assert self.cache.stats()["loads"] == len(seen)
+
+    def test_zones_with_the_same_offset_do_not_share_a_key(self) -> None:
+        read = self.cache.cached("{it}", ttl=600)(lambda it: str(it.tzinfo))
+        for zone in ["Europe/Berlin", "Africa/Lagos"]:
+            assert read(datetime(2026, 1, 15, tzinfo=ZoneInfo(zone))) == zone
 
     def test_equal_sets_and_mappings_share_a_key(self) -> None:
         rows = [2, 1]

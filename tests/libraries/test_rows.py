@@ -52,6 +52,20 @@ class Rows(unittest.TestCase):
         assert repr(copy_of(AsyncpgUUID(str(UUID(int=7))))) == repr(UUID(int=7))
         assert DefaultCodec().dumps({"a": type("Name", (str,), {})("b")}) == b'{"a":"b"}'
 
+    def test_what_would_come_back_changed_is_refused(self) -> None:
+        money = type("Money", (Decimal,), {"__slots__": ("currency",)})(1)
+        no_time = type("NoTime", (datetime,), {"__ne__": lambda *_: True})(1, 1, 1)
+        with sqlite3.connect(":memory:") as connection:
+            connection.row_factory = sqlite3.Row
+            joined = connection.execute("SELECT 1 AS id, 77 AS id").fetchone()
+        for value in [money, no_time, joined]:
+            with self.assertRaisesRegex(TypeError, "cannot store"):
+                copy_of([value])
+
+    def test_pickle_is_no_cure_for_a_row_that_it_cannot_store(self) -> None:
+        with self.assertRaisesRegex(TypeError, "cannot store a range.*dict or str$"):
+            copy_of(_create_record({"a": 0}, (range(3),)))
+
     def test_dictionaries_with_defaults_keep_them(self) -> None:
         for value in [Counter("aab"), defaultdict(list, {1: [2]})]:
             assert repr(copy_of(value)) == repr(value)

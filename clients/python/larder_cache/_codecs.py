@@ -15,6 +15,7 @@ from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
+from inspect import ismemberdescriptor
 from ipaddress import (
     IPv4Address,
     IPv4Interface,
@@ -185,6 +186,15 @@ def built_in_base(kind: type) -> type | None:
     return next((it for it in kind.__mro__ if it in AS_BUILT_IN), None)
 
 
+def has_public_attributes(value: Any) -> bool:
+    """They are data that the built-in type would lose."""
+    own = (it for it in type(value).__mro__ if it not in AS_BUILT_IN)
+    slots = [
+        name for kind in own for name, it in vars(kind).items() if "__slots__" in vars(kind) and ismemberdescriptor(it)
+    ]
+    return any(not name.startswith("_") for name in (*getattr(value, "__dict__", ()), *slots))
+
+
 def further_name(value: Any) -> str | None:
     kind = type(value)
     if kind is Counter or kind is defaultdict and value.default_factory in FACTORIES.values():
@@ -209,6 +219,11 @@ def is_plain(value: Any) -> bool:
 
 def marker(name: str, content: Any) -> dict[str, Any]:
     return {MARK: name, "value": content}
+
+
+class Unsupported(Exception):
+    def __init__(self, kind: type) -> None:
+        self.kind = kind
 
 
 class TypedJson:
@@ -248,7 +263,10 @@ class TypedJson:
     def dumps(self, value: Any) -> bytes:
         if is_plain(value):
             return ENCODER.encode(value).encode()
-        marked = self._mark(value)
+        try:
+            marked = self._mark(value)
+        except Unsupported as part:
+            raise self._refusal(part.kind, value) from None
         data = ENCODER.encode(marked).encode()
         # Subclasses of JSON's own types need no markers.
         return TYPED + data if has_marker(marked) else data
@@ -270,11 +288,13 @@ class TypedJson:
             return marker(kind.__name__, self._mark(conversion[0](value)))
         if name := further_name(value):
             return marker(name, self._mark(FURTHER[name][0](value)))
-        # A public attribute is data that would be lost.
-        has_more = any(not name.startswith("_") for name in getattr(value, "__dict__", ()))
-        if has_more or conversion_for(kind) or not (base := built_in_base(kind)):
-            raise self._refusal(value)
-        return self._mark(AS_BUILT_IN[base](value))
+        if has_public_attributes(value) or conversion_for(kind) or not (base := built_in_base(kind)):
+            raise Unsupported(kind)
+        plain = AS_BUILT_IN[base](value)
+        # The times of pandas can have nanoseconds, or stand for no time at all.
+        if isinstance(plain, date | timedelta) and value != plain:
+            raise Unsupported(kind)
+        return self._mark(plain)
 
     def _mark_list(self, items: list[Any], is_column: bool = False) -> Any:
         """Models are stored by column, so that a hit neither reads nor parses the names of their fields and types for each."""
@@ -293,9 +313,8 @@ class TypedJson:
             return self._readers[fields[MARK]](fields["value"])
         return fields
 
-    def _refusal(self, value: Any) -> TypeError:
-        """Names only the cures that work for this value."""
-        kind = type(value)
+    def _refusal(self, kind: type, value: Any) -> TypeError:
+        """Names only the cures that work for the whole value, which has a part of this kind."""
         cures = ["convert it to a built-in type such as dict or str"]
         if conversion_for(kind):
             cures.append(f"give the cache codec=TypedJson({', '.join(it.__name__ for it in (*self._classes, kind))})")

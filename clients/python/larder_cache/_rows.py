@@ -100,7 +100,16 @@ def read_row(parts: list[Any]) -> Row:
 
 
 def write_record(record: Any) -> list[Any]:
-    return [list(record.keys()), list(record)]
+    names, values = list(record.keys()), list(record)
+    # Drivers disagree on the column that a repeated name stands for, and psycopg2 lists that name only once.
+    columns = dict(zip(names, values))
+    if (
+        len(names) < len(values)
+        or len(columns) < len(names)
+        and any(record[name] is not it for name, it in columns.items())
+    ):
+        raise TypeError("cannot store a row in which two columns have the same name: rename one in the query, with AS")
+    return [names, values]
 
 
 def read_record(parts: list[Any]) -> Record:

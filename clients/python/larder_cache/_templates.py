@@ -4,7 +4,7 @@ import inspect
 import logging
 import re
 from collections.abc import Callable, Sequence
-from datetime import date
+from datetime import date, datetime
 from decimal import Decimal
 from enum import Enum
 from numbers import Number
@@ -35,6 +35,9 @@ Owners = dict[Shape, tuple[str, object]]
 
 class KeyFormatter(Formatter):
     def format_field(self, value: Any, format_spec: str) -> str:
+        # The text of a time has only its zone's present offset, which other zones share.
+        if isinstance(value, datetime) and not format_spec and value.tzinfo and value.tzinfo.utcoffset(None) is None:
+            return digest(value)
         if isinstance(value, Scalar):
             return format(value, format_spec)
         if format_spec:
