@@ -39,6 +39,19 @@ test("a key that loses the contents of an argument is refused", async () => {
   equal(await cached((roles) => roles.has("admin"), (roles) => `${roles.has("admin")}`)(new Set(["guest"])), false);
 });
 
+test("properties that are named by symbols reach the key, or the call is refused", async () => {
+  const [above, below] = [{ price: { [Symbol.for("gt")]: 5 } }, { price: { [Symbol.for("lt")]: 5 } }];
+  await rejects(cached((it) => inspect(it), (it) => JSON.stringify(it))(above), /symbols.*keyOf/);
+  notEqual(keyOf(above), keyOf(below));
+  equal(await cached((user) => user.id, (user) => user.id)({ id: 1, [Symbol("state")]: 2 }), 1);
+  await rejects(cached((it) => inspect(it), (it) => `${new URLSearchParams(it)}`)({ a: { b: 1 } }), /keyOf/);
+});
+
+test("lists that are joined to the same text get their own results", async () => {
+  const read = cached((list) => list.length, (list) => list.join("|"));
+  deepStrictEqual([await read(["a", "b"]), await read(["a|b"]), await read(["a", "b"])], [2, 1, 2]);
+});
+
 test("a key that omits a destructured parameter is refused, and the error's cure works", async () => {
   const argument = { id: 7, page: { size: 5 }, locale: "en" };
   const functions = [

@@ -22,7 +22,9 @@ function describe(value, depth) {
   const each = (/** @type {Iterable<unknown>} */ items) => Array.from(items, (it) => describe(it, depth + 1));
   const type = Object.prototype.toString.call(value).slice("[object ".length, -1);
   if (Array.isArray(value)) return `[${each(value)}]`;
-  if (isPlain(value) && !Object.getOwnPropertySymbols(value).length) return `{${each(Object.entries(value)).sort()}}`;
+  // The operators of Sequelize are such symbols. Others have no name that all processes share.
+  if (typeof value === "symbol" && Symbol.keyFor(value) !== undefined) return `Symbol(${JSON.stringify(Symbol.keyFor(value))})`;
+  if (isPlain(value)) return `{${each([...Object.entries(value), ...Object.getOwnPropertySymbols(value).map((it) => [it, value[it]])]).sort()}}`;
   if (isSet(value) || isMap(value) || type === "Headers") return `${type}(${each(value).sort()})`;
   if (isDate(value)) return `Date(${value.getTime()})`;
   if (isRegExp(value) || type === "URL") return `${type}(${JSON.stringify(`${value}`)})`;
@@ -50,16 +52,16 @@ function replaced(value, [name, ...rest], other) {
   return Object.defineProperty(copy, name, part);
 }
 
-/** The paths of the functions and of the objects whose contents are no properties, such as a Set. @param {unknown[]} args */
-function opaqueParts(args) {
+/** The paths of the objects and functions within the arguments that pass a test. @param {unknown[]} args @param {(part: any) => boolean} isWanted */
+function partsOf(args, isWanted) {
   /** @type {Path[]} */
   const found = [];
   let visits = 0;
   const visit = (/** @type {any} */ value, /** @type {Path} */ path) => {
     for (const [name, part] of Array.isArray(value) ? value.entries() : Object.entries(value)) {
       if (Object(part) !== part || isDate(part) || ++visits > VISITS_MAX || path.length > DEPTH_MAX) continue;
+      if (isWanted(part)) found.push([...path, name]);
       if (Array.isArray(part) || isPlain(part)) visit(part, [...path, name]);
-      else found.push([...path, name]);
     }
   };
   visit(args, []);
@@ -105,4 +107,4 @@ function destructured(source) {
   return tokens[start] === "(" ? itemsOf(tokens.slice(start + 1)).flatMap((it, at) => namedIn(it, [at])) : [];
 }
 
-module.exports = { destructured, isPlain, keyOf, opaqueParts, replaced, valueAt };
+module.exports = { destructured, isPlain, keyOf, partsOf, replaced, valueAt };

@@ -1,7 +1,7 @@
 // Keeps the calls of cached functions from sharing a key. The key comes from code, so it is tried with other arguments.
 "use strict";
 const { isSet } = require("node:util").types;
-const { destructured, isPlain, opaqueParts, replaced, valueAt } = require("./arguments.js");
+const { destructured, isPlain, partsOf, replaced, valueAt } = require("./arguments.js");
 
 /** @typedef {(...args: any) => import("./index.js").Policy & {key: import("./index.js").Key}} Describe */
 
@@ -19,6 +19,8 @@ const FIRST_MARKER = 731_905_400;
 const MARKER = /7319054(\d\d)/;
 const MARKERS_MAX = 100;
 const DEPTH_MAX = 2;
+const SEPARATORS = /[ -/:-@[-`{-~]/g;
+const JOINED = "an item of a list contains the text that joins the items in the key. Use keyOf for the list.";
 const RUNS_ON = "an argument contains the text that follows it in the key. Put that argument last, or use another separator.";
 const LOOKS_LIKE_NULL = "the strings 'null' and 'undefined' would share their keys with those values.";
 const LOSES_PART = "the key loses a part of an argument, as the text of a Date or of an array does. Use keyOf for it.";
@@ -69,6 +71,9 @@ function losesPartOf(key, value, depth = 0) {
   if (Array.isArray(value)) return value.some((it) => typeof it === "string" && it.includes(",") && key.includes(it)) && key.includes(`${value}`) && !key.includes(JSON.stringify(value));
   return Object.prototype.toString.call(value) === "[object Date]" && value.getMilliseconds() > 0 && key.includes(`${value}`);
 }
+
+/** Whether some contents of an object are no properties with a text as their name, as in a Set. @param {any} value */
+const isOpaque = (value) => (isPlain(value) ? Object.getOwnPropertySymbols(value).length > 0 : !Array.isArray(value));
 
 /** Values that a key which depends on this one can hardly all map to the same text, even if it rounds or clamps. @param {unknown} value */
 function substitutes(value) {
@@ -154,9 +159,20 @@ class Keys {
     }
   }
 
+  /** Whether the key joins a list with a character that one of its items contains. @param {unknown} self @param {unknown[]} args @param {Path} path @param {string} key */
+  #joinsAtOwnText(self, args, path, key) {
+    /** @type {unknown[]} */
+    const list = valueAt(args, path);
+    const keepsWith = (/** @type {unknown[]} */ other) => keeps(() => this.describe.apply(self, replaced(args, path, other)), key);
+    const separators = new Set(list.flatMap((it) => (typeof it === "string" && it.match(SEPARATORS)) || []));
+    const split = (/** @type {string} */ at) => list.flatMap((it) => (typeof it === "string" ? it.split(at) : [it]));
+    return [...separators].some((at) => keepsWith(split(at))) && !keepsWith([...list, "other"]);
+  }
+
   /** Returns the reason why another call could have this key, if there is one. @param {unknown} self @param {unknown[]} args @param {string} key */
   ambiguity(self, args, key) {
     if (args.some((it) => losesPartOf(key, it))) return LOSES_PART;
+    if (partsOf(args, Array.isArray).some((path) => this.#joinsAtOwnText(self, args, path, key))) return JOINED;
     /** @type {unknown[]} */
     const leaves = [];
     const pieces = this.#try(self, marked(args, leaves))?.map((it, at) => (at % 2 ? `${leaves[Number(it)]}` : it));
@@ -189,16 +205,20 @@ class Keys {
       if (value === undefined || this.#covered.has(path.join(".")) || this.#ignores(path)) continue;
       this.#cover(name, substitutes(value).every((other) => keepsWith(path, other)), path.join("."));
     }
-    for (const path of opaqueParts(args)) {
+    for (const path of partsOf(args, isOpaque)) {
       if (this.#ignores(path)) continue;
-      // JSON.stringify writes such a value as an empty object, or leaves it out.
-      if ((keepsWith(path, {}) || keepsWith(path, undefined)) && !keepsWith(path, "other")) {
-        const type = valueAt(args, path).constructor?.name;
-        throw new TypeError(`the key of ${this.name} loses the contents of a ${type}, so a call could get the result of another: build the key with keyOf(...args)`);
+      const value = valueAt(args, path);
+      // JSON.stringify leaves symbols out. It writes any other such value as an empty object, or leaves it out too.
+      const isLost = isPlain(value)
+        ? keepsWith(path, Object.fromEntries(Object.entries(value))) && !keepsWith(path, { ...value, other: "other" })
+        : (keepsWith(path, {}) || keepsWith(path, undefined)) && !keepsWith(path, "other");
+      if (isLost) {
+        const lost = isPlain(value) ? "the properties that are named by symbols" : `the contents of a ${value.constructor?.name}`;
+        throw new TypeError(`the key of ${this.name} loses ${lost}, so a call could get the result of another: build the key with keyOf(...args)`);
       }
     }
     if (self !== undefined && !this.#covered.has("this")) this.#cover("this", keeps(() => this.describe.apply(undefined, args), key));
-    const [tag] = args.some((it) => it && typeof it === "object") ? (/\[object \w+\]/.exec(`${key}`) ?? []) : [];
+    const [tag] = args.some((it) => it && typeof it === "object") ? (/\[object \w+\]|%5Bobject(?:\+|%20)\w+%5D/.exec(`${key}`) ?? []) : [];
     if (tag) {
       throw new TypeError(`the key of ${this.name} contains "${tag}", which all such objects share: name the object's fields in it, or use keyOf`);
     }
