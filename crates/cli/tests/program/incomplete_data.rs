@@ -146,18 +146,13 @@ fn nodes_whose_files_are_all_incomplete_do_not_start_empty() {
     it[primary].ask("SET key 1");
     assert_eq!(it[primary].ask("WAIT 2 0"), 2);
     it.expect("shutdown @0 --yes", 0, &[]);
-    std::thread::scope(|scope| {
-        for node in &mut it.nodes {
-            node.wait().unwrap();
-            let file = fs::File::options().write(true).open(aof_file(node, ".incr.aof")).unwrap();
-            file.set_len(file.metadata().unwrap().len() - 1).unwrap();
-            scope.spawn(move || {
-                // A node answers while it waits for the others.
-                if node.start_again().is_ok() {
-                    node.wait().unwrap();
-                }
-                assert!(node.log().contains("--accept-loss"), "{}", node.log());
-            });
-        }
-    });
+    for node in &mut it.nodes {
+        node.wait().unwrap();
+        let file = fs::File::options().write(true).open(aof_file(node, ".incr.aof")).unwrap();
+        file.set_len(file.metadata().unwrap().len() - 1).unwrap();
+        node.launch_again().unwrap();
+    }
+    for node in &mut it.nodes {
+        assert_eq!(node.ended(), Some(1));
+    }
 }

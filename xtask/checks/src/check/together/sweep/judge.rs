@@ -206,7 +206,12 @@ fn judge(
     }
     let lone = &reference.lone[caller.user];
     if is_refused {
-        ensure!(seen.after == seen.before, "it changed a key, but got {}", seen.answer.text);
+        // As in memcached, a `set` that finds no memory deletes the old value, which it has outdated.
+        let has_dropped_value = caller.port == Port::Memcached
+            && seen.answer.text.to_lowercase().contains("out of memory")
+            && seen.after.iter().flat_map(|digest| digest.bytes()).all(|digit| digit == b'0');
+        let is_unchanged = seen.after == seen.before || has_dropped_value;
+        ensure!(is_unchanged, "it changed a key, but got {}", seen.answer.text);
         return Ok(Verdict::Refused);
     }
     if let Some(error) = &seen.fixture_error {
