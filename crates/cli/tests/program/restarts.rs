@@ -183,7 +183,9 @@ fn a_replica_with_expired_keys_returns_to_a_primary_that_has_restarted_earlier()
 #[test]
 #[ignore = "needs several servers"]
 fn a_replica_says_why_it_does_not_stand_for_election() {
-    let mut cluster = Cluster::start("1000", &[PROGRAM], &[]);
+    let setup = larder().option("cluster-node-timeout", 1000).cluster(3, 0).replica_of(0);
+    let setup = setup.with_votes("keepers let the empty replica of a cache lead after a wait");
+    let mut cluster = Cluster { nodes: setup.start().nodes, replicas: 1 };
     cluster.set("1");
     cluster.kill(&[3, 0]);
     cluster.start_again(&[3]);

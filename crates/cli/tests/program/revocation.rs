@@ -95,6 +95,8 @@ fn a_node_without_its_majority_lists_no_keys() {
         let mut client = nodes[0].connect();
         until("it takes the login", || client.ask_any("AUTH app pw") == "OK");
         until("it serves no key", || client.ask_any("GET b").is_error("CLUSTERDOWN"));
+        // If it misses one node before the other, it still has its majority for a moment.
+        until("it has lost its majority", || client.ask_any("KEYS *").is_error("CLUSTERDOWN"));
         for listing in listings {
             assert!(client.ask_error(listing).contains("down"), "{listing}");
         }
