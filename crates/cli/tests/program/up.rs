@@ -340,6 +340,15 @@ fn a_primary_with_an_empty_folder_costs_no_data_and_comes_back_by_itself() {
     let mut primary = Client::to(port);
     assert_eq!(primary.ask("SET key value"), "OK");
     assert_eq!(primary.ask("WAIT 2 0"), 2);
+    // A restarted replica leads only on the keepers' word, and they learn of a new one from heartbeats.
+    for keeper in port..port + 3 {
+        until("the keeper has noted both replicas as in sync", || {
+            let conf = folder.path(&format!("larder-cluster/{keeper}/nodes.conf"));
+            let text = fs::read_to_string(conf).unwrap();
+            let nodes = text.split_whitespace().skip_while(|word| *word != "inSync").nth(1);
+            nodes.is_some_and(|nodes| nodes.split(',').count() == 3)
+        });
+    }
     up.stop();
     let home = folder.path(&format!("larder-cluster/{port}"));
     fs::remove_dir_all(&home).unwrap();
