@@ -117,13 +117,15 @@ def generated_logins(stage: Stage, _block: Block) -> None:
     sentinel = redis.Sentinel([("10.0.0.3", 26379)], sentinel_kwargs=tls)
     plain = redis.Redis.from_url((profile / "application/proxy-url").read_text().strip(), socket_timeout=PATIENCE)
     for client in plain, sentinel.master_for("mymaster", **login), redis.RedisCluster("10.0.0.2", 7000, **login):
-        assert client.set("kept", "value")
+        # An open connection would stop a later rotation of its password.
+        with client:
+            assert client.set("kept", "value")
 
 
 def proxy_serves(stage: Stage, _block: Block) -> None:
     """The proxy has found the new machine without a reload."""
-    client = redis.Redis.from_url((stage.home / "prod/application/proxy-url").read_text().strip(), socket_timeout=PATIENCE)
-    assert client.get("kept") == b"value"
+    with redis.Redis.from_url((stage.home / "prod/application/proxy-url").read_text().strip(), socket_timeout=PATIENCE) as client:
+        assert client.get("kept") == b"value"
     eventually(lambda: stage.run("larder cli 10.0.0.4:7000 info proxies | grep proxy_"))
 
 

@@ -133,7 +133,7 @@ fn restart(world: &mut World) -> Result<()> {
 
 fn rotate_password(world: &mut World) -> Result<()> {
     let old = world.stage.state().app_password.clone();
-    cluster::rotate_password(world)?;
+    cluster::rotate_password_around(world, await_new_logins)?;
     // Among other servers the tool rewrites the configuration files, and otherwise it changes the settings.
     let is_mixed = world.sites[HOME].iter().any(|node| !node.is_larder());
     let file = if is_mixed { "larder.conf" } else { "settings.larder" };
@@ -143,6 +143,19 @@ fn rotate_password(world: &mut World) -> Result<()> {
         ensure!(!has_old, "node {} has saved the old password", node.port);
     }
     require_healthy(world, "6 nodes, 3 shards")
+}
+
+/// Waits until no connection holds the old password.
+fn await_new_logins(world: &mut World) -> Result<()> {
+    let (user, password) = (world.stage.app_user, world.stage.state().app_password.clone());
+    world.eventually("old-password-held", |world| {
+        for node in world.sites[HOME].iter().filter(|node| node.is_larder()) {
+            let holders = world.ask(node.port, &format!("CLIENT HOLDERS {user} {password}"))?;
+            // An open connection has this age.
+            ensure!(!holders.texts().contains(&"-1".to_owned()), "node {}: {holders}", node.port);
+        }
+        Ok(())
+    })
 }
 
 fn require_healthy(world: &mut World, size: &str) -> Result<()> {

@@ -32,6 +32,8 @@ pub struct App<'s> {
     pub served: u64,
     port: Port,
     wires: BTreeMap<u16, Client>,
+    /// The password that those connections hold.
+    password: String,
     /// The node that gets the requests for a site and a slot.
     routes: BTreeMap<(usize, u16), u16>,
     /// It reads the owners of all slots after each redirect, and talks only to them.
@@ -50,6 +52,7 @@ impl<'s> App<'s> {
             served: 0,
             port,
             wires: BTreeMap::new(),
+            password: String::new(),
             routes: BTreeMap::new(),
             has_map: false,
             last_error: String::new(),
@@ -265,7 +268,18 @@ impl<'s> App<'s> {
         Outcome::Refused
     }
 
+    /// Logs in again after the first step of a rotation, as the manual advises.
+    fn follow_password(&mut self) {
+        let password = self.stage.state().app_password.clone();
+        if self.stage.has_users && password != self.password {
+            let login = ["AUTH", self.stage.app_user, &password];
+            self.wires.retain(|_, wire| wire.try_ask(login).is_ok());
+            self.password = password;
+        }
+    }
+
     fn exchange(&mut self, node: u16, commands: &[&str]) -> Result<Vec<Reply>, Outcome> {
+        self.follow_password();
         let wire = self.wires.remove(&node).map_or_else(|| self.connect(node), Ok);
         let mut fail = |error: anyhow::Error, outcome| {
             self.last_error = format!("node {node}: {error:#}");

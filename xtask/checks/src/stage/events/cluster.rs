@@ -264,19 +264,31 @@ pub fn config(world: &mut World) -> Result<()> {
 
 /// `rotate-password` of the clients' user, in every region.
 pub fn rotate_password(world: &mut World) -> Result<()> {
+    rotate_password_around(world, |_| Ok(()))
+}
+
+/// The same, with something to do while both passwords work.
+pub fn rotate_password_around(
+    world: &mut World,
+    between: fn(&mut World) -> Result<()>,
+) -> Result<()> {
     let (old, new) =
         (world.stage.state().app_password.clone(), format!("app-{}", world.rng.next_u64()));
     let user = world.stage.app_user;
-    // The clients keep their connections, and so their logins with the old password.
-    for option in [" --keep-old", " --close-holders"] {
-        for site in 0..world.sites.len() {
+    let step = |world: &mut World, option: &str| {
+        (0..world.sites.len()).try_for_each(|site| {
             let seed = world.address(site);
-            world.tool(&format!(
-                "cluster rotate-password {seed} --for-user {user} --new-pass {new}{option}"
-            ))?;
-        }
-        world.stage.state().app_password.clone_from(&new);
-    }
+            let line = format!(
+                "cluster rotate-password {seed} --for-user {user} --new-pass {new} {option}"
+            );
+            world.tool(&line).map(drop)
+        })
+    };
+    step(world, "--keep-old")?;
+    world.stage.state().app_password.clone_from(&new);
+    between(world)?;
+    // Some clients, such as subscribers, never log in again.
+    step(world, "--close-holders")?;
     for port in world.ports(HOME) {
         let reply =
             world.stage.open(port, Port::Usual)?.try_ask_any(format!("AUTH {user} {old}"))?;
