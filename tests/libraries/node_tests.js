@@ -126,13 +126,14 @@ test("arguments cannot run into each other, or reach the key of another function
     [({ a, b }) => `${a.toLowerCase()}:${b}`, [{ a: "x", b: "y:z" }], [{ a: "x:y", b: "z" }], true],
     [(a) => `k${a}`, [null], ["null"], true],
     [(a) => `k${a}`, [["x", "y"]], [["x,y"]], true],
+    [(a) => encodeURIComponent(a), [["x", "y"]], [["x,y"]], true],
     [(a) => `k${a}`, [new Date(0)], [new Date(1)], true],
   ]) {
     const cache = new Cache(new MemoryClient(), "c", patient);
     const read = cache.cached((...args) => args, (...args) => ({ key: keyOf(...args), ...policy }));
     deepEqual([await read(...first), await read(...second), await read(...first), cache.stats().hits > 0], [first, second, first, isCached]);
   }
-  for (const keyOf of [(...args) => JSON.stringify(args), (a, b) => `${encodeURIComponent(a)}:${encodeURIComponent(b)}`]) {
+  for (const keyOf of [(...args) => JSON.stringify(args), (a, b) => `${encodeURIComponent(a)}:${encodeURIComponent(JSON.stringify(b))}`]) {
     const cache = new Cache(new MemoryClient(), "c", patient);
     await cache.cached((a, b) => [a, b], (a, b) => ({ key: keyOf(a, b), ...policy }))('x:","y', ["y,z"]);
     equal(cache.stats().loads, 1);
