@@ -42,8 +42,10 @@ pub(super) fn holders(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(),
     let (server, name) = (call.runner.server, args.at(2));
     let kept = Digest::of(args.at(3)).mark(name);
     let is_other = |mark: Option<PasswordMark>| mark.is_some_and(|it| it != kept);
+    // A lane outlasts a new login as the same user, and ends with its client. So only that client's own session counts.
     let holds = |client: ClientView<'_>| {
-        client.session.username() == name && is_other(client.session.login.password)
+        let session = client.session;
+        !session.is_lane && session.username() == name && is_other(session.login.password)
     };
     if args.len() > 4 {
         if args.len() > 5 || !args.is(4, "KILL") {
@@ -68,7 +70,7 @@ pub(super) fn holders(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(),
             Some(Multiplexed::Trunk(trunk)) if trunk.proxy.is_some() => {
                 (proxy_name(trunk), trunk.last_dial.lock().password)
             }
-            _ if client.session.via == Via::Link => continue,
+            _ if client.session.via == Via::Link || client.session.is_lane => continue,
             _ => (host_text(client.session.remote.address.host()), client.session.login.password),
         };
         if password.is_some_and(|it| others.contains(&it)) {
