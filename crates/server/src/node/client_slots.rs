@@ -157,6 +157,14 @@ impl WorkerState {
         self.clients.get_mut(at)?.client.take()
     }
 
+    /// Whether a connection is away, as during a long request, and will return.
+    pub(crate) fn is_lent(&self, token: u64) -> bool {
+        let at = usize::try_from(token & u64::from(u32::MAX)).unwrap_or(usize::MAX);
+        let is_vacant =
+            |it: &ClientSlot| u64::from(it.generation) == token >> 32 && it.client.is_none();
+        self.clients.get(at).is_some_and(is_vacant) && !self.free.contains(&at)
+    }
+
     /// Returns a connection that [`WorkerState::take`] lent out.
     pub(crate) fn put_back(&mut self, token: u64, client: Box<Client>) {
         let at = usize::try_from(token & u64::from(u32::MAX)).unwrap_or(usize::MAX);

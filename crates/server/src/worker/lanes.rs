@@ -40,9 +40,18 @@ impl Worker {
 
     /// Answers the probes whose clients have come to rest, or will not. The replies of this turn have been written.
     pub(super) fn answer_probes(&mut self, state: &mut WorkerState) {
+        // A client is away during a long request. Its proxy would wait for the answer for ever.
+        for token in std::mem::take(&mut self.proxied.with_lane_news) {
+            if let Some(client) = state.client(token) {
+                self.take_lane_news(client, token);
+            } else if state.is_lent(token) {
+                self.proxied.with_lane_news.insert(token);
+            }
+        }
         let mut probed = std::mem::take(&mut self.proxied.probed);
-        probed.retain(|&(token, since)| {
-            state.client(token).is_some_and(|client| !self.answer_probe(client, since))
+        probed.retain(|&(token, since)| match state.client(token) {
+            Some(client) => !self.answer_probe(client, since),
+            None => state.is_lent(token),
         });
         self.proxied.probed = probed;
     }

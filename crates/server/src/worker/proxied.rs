@@ -1,7 +1,7 @@
 //! Keeps a worker's proxies informed of the cluster, and stops the streams that are to move. A stream stops only between two
 //! requests and after its last reply, so no request runs twice.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,6 +41,8 @@ pub(super) struct Proxied {
     arriving: Vec<(u64, Millis)>,
     /// The homes whose proxies wait to hear whether they may use lanes, and since when.
     pub probed: Vec<(u64, Millis)>,
+    /// The homes whose proxies have said something while a long request was running.
+    pub with_lane_news: BTreeSet<u64>,
     /// The worker has read its mailbox since this was cleared.
     pub has_new_mail: bool,
 }
@@ -78,7 +80,7 @@ impl Worker {
                 trunk.announce(self.server.directory_for(trunk).encode());
             }
         }
-        if !self.proxied.probed.is_empty() {
+        if !self.proxied.probed.is_empty() || !self.proxied.with_lane_news.is_empty() {
             self.answer_probes(state);
         }
         if !self.proxied.arriving.is_empty() {

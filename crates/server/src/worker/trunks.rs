@@ -217,6 +217,7 @@ impl Worker {
             if has_ended || is_cancelled {
                 self.on_hangup_while_away(token, has_input);
             }
+            self.proxied.with_lane_news.extend(has_lane_news.then_some(token));
             return;
         };
         if is_cancelled {

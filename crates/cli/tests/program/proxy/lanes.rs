@@ -188,3 +188,16 @@ fn a_frozen_primary_closes_no_reader_whose_session_is_elsewhere() {
     cluster[other].signal("-CONT").unwrap();
     assert_eq!(node_of(&mut client, &cluster), own);
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_probe_during_a_long_request_is_answered() {
+    const SLOW: &str = "local function now() local t = redis.call('TIME') return t[1] * 1e6 + t[2] end \
+                        local began = now() while now() - began < 5e4 do end return 1";
+    let cluster = cluster(2);
+    let proxy = proxy(&cluster);
+    let mut client = proxy.connect();
+    for _ in 0..20 {
+        assert_eq!(client.ask(["EVAL", SLOW, "0"]), 1);
+    }
+}
