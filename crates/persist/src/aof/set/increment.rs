@@ -87,7 +87,7 @@ impl<W: DiskWriter> Current<W> {
     pub fn check_health(&self) -> io::Result<()> {
         match self.health {
             Health::Sound => Ok(()),
-            _ => Err(io::Error::other("the log must be mended first")),
+            _ => Err(io::Error::other("the AOF must be repaired first")),
         }
     }
 
