@@ -61,7 +61,9 @@ enum Turn {
     Compiling,
     /// Beside a compiler, because it depends on no short timeout.
     Patient,
-    /// Once all compilers have ended.
+    /// Alone, once all compilers have ended. It keeps every core busy, and would starve a step beside it.
+    Busy,
+    /// After those.
     Usual,
     /// Alone, after the others, because it checks bounds on time.
     Timed,
@@ -198,6 +200,7 @@ impl Run<'_> {
             results.extend(self.in_lanes(&steps, Turn::Patient, LANES));
         });
         results.extend(compiled);
+        results.extend(self.in_lanes(&steps, Turn::Busy, 1));
         results.extend(self.in_lanes(&steps, Turn::Usual, LANES));
         results.extend(self.in_lanes(&steps, Turn::Timed, 1));
         results

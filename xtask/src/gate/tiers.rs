@@ -6,7 +6,7 @@ use anyhow::Result;
 use larder_testing::Peer;
 
 use super::Action::{Built, Call, Cargo, Check};
-use super::Turn::{Compiling, First, Patient};
+use super::Turn::{Busy, Compiling, First, Patient};
 use super::{Action, BUILD, Step, Tier, Turn, paths};
 use crate::foreign;
 use crate::setup::Need::{self, CargoDeny, Node, PythonPackages};
@@ -55,7 +55,8 @@ const TESTS: Step = step(
                  test --no-fail-fast",
     )],
 )
-.covering(&[paths::WORKSPACE, &["README.md"]]);
+.covering(&[paths::WORKSPACE, &["README.md"]])
+.at(Busy);
 /// The tests that `cargo test` ignores because they need several servers, a peer or a tool. Those of the libraries are named,
 /// because their other ignored tests take minutes or run only as a child of another test.
 pub(super) const MORE_TESTS: Step = step(
@@ -74,7 +75,8 @@ pub(super) const MORE_TESTS: Step = step(
         ),
     ],
 )
-.covering(&[paths::WORKSPACE, &["README.md"]]);
+.covering(&[paths::WORKSPACE, &["README.md"]])
+.at(Busy);
 // With the examples, cargo chooses the features that the tests have.
 pub(super) const BUILD_PROGRAMS: Action =
     Cargo("build --workspace --exclude larder-measure --bins --examples");
