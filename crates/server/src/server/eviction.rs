@@ -30,6 +30,8 @@ use crate::tier::{ColdVictims, Runtime};
 const LOCKED_EXCESS_SHARE: usize = 32;
 /// Beyond that, a request searches among kept keys for this long before it is refused.
 const SEARCH_MAX: Duration = Duration::from_millis(50);
+/// What the tables of a database's slots take once most of them have a key. In a small cache, that is much of the room.
+const SLOT_TABLES: u64 = 4 << 20;
 
 /// How long one command may be held up by eviction, as Redis reads `maxmemory-eviction-tenacity`.
 fn patience(tenacity: u32) -> Duration {
@@ -80,8 +82,8 @@ impl Server {
     pub fn room_for_shares(&self) -> u64 {
         let tier = self.tier.get().map_or(0, |tier| tier.storage.usage().limit / 5 * 4);
         let limit = self.node.config().maxmemory;
-        let fixed = (self.memory_marks.at_start.load(Ordering::Relaxed) as u64).min(limit / 2);
-        (limit - fixed).saturating_add(tier)
+        let fixed = self.memory_marks.at_start.load(Ordering::Relaxed) as u64 + SLOT_TABLES;
+        (limit - fixed.min(limit / 2)).saturating_add(tier)
     }
 
     /// The limit for a step that begins now, and how far it goes below that. `last` has the start and the yield of the former one.
