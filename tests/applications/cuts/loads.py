@@ -190,6 +190,10 @@ class Queues(Load):
         return Counter(line.removeprefix("ran ") for line in lines if line.startswith("ran "))
 
     def hold(self, is_held):
-        (self.running.clear if is_held else self.running.set)()
-        # A library takes several requests for a job.
-        time.sleep(1 if is_held else 0)
+        if not is_held:
+            self.running.set()
+            return
+        self.running.clear()
+        # RQ's worker exits if any server fails during a job, so the backlog must be done, and the requests that end a job.
+        wait_for("the workers are idle", lambda: self.received().keys() >= set(self.pushed[self.audited :]))
+        time.sleep(2)
