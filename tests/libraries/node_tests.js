@@ -356,6 +356,19 @@ test("a frozen server holds no call for long, and a client without a timeout is 
   await cache.close();
 });
 
+test("a read gets more time after a stall of the event loop, in which the client has lost its connection", async () => {
+  const reconnecting = { withTypeMapping() {}, sendCommand: (words) => client.callBuffer(...words) };
+  const cache = new Cache(reconnecting, "stalled", { ...policy, onWarning() {} });
+  await cache.set("k", "stored");
+  const reply = Promise.resolve(await client.callBuffer("CACHE.GET", "stalled:k"));
+  // The reply comes after the deadline of 2 s, as it does once the client has connected again.
+  reconnecting.sendCommand = () => sleep(2100).then(() => sleep(20, reply));
+  const read = cache.getOrLoad("k", () => "loaded");
+  await sleep(10);
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2200);
+  equal(await read, "stored");
+});
+
 /** Returns an instance of Next.js, and a function that starts a request to it. @param {string} name */
 function instance(name, build = "one", connection = client, options = {}) {
   mkdirSync(build, { recursive: true });

@@ -127,6 +127,18 @@ class EventLoop(unittest.IsolatedAsyncioTestCase):
                     assert await asyncio.gather(*map(cache.get, range(200))) == list(range(200))
                 assert requests.call_count == 200
 
+    async def test_a_read_outwaits_a_blocking_pool_that_the_application_has_filled(self) -> None:
+        pool = redis.asyncio.BlockingConnectionPool(port=server().port, max_connections=1)
+        async with redis.asyncio.Redis.from_pool(pool) as client:
+            cache = AsyncCache(client, next(names))
+            await cache.set("k", 1, ttl=600)
+            held = await pool.get_connection()
+            read = asyncio.create_task(cache.get("k"))
+            # That is longer than `request_timeout`.
+            await asyncio.sleep(2.5)
+            await pool.release(held)
+            assert await read == 1
+
 
 class Shards(unittest.TestCase):
     @each(LIBRARIES)

@@ -9,6 +9,8 @@ const { millis, now, within } = require("./waiting.js");
 /** @import { Driver, Word } from "./driver.js" */
 
 const RETRY = 0.1;
+/** A deadline that is noticed this much too late has passed in a stall of the event loop. */
+const STALL = 0.1;
 /** The errors of a server that answers, but cannot serve a key until a failover has ended. */
 const IN_FAILOVER = /\b(CLUSTERDOWN|MASTERDOWN|READONLY|TRYAGAIN|LOADING)\b/;
 
@@ -60,7 +62,14 @@ class Requests {
   async noted(request, key, seconds) {
     const sent = now();
     try {
-      const reply = await within(request, seconds);
+      let reply;
+      try {
+        reply = await within(request, seconds);
+      } catch (error) {
+        if (!(error instanceof CacheTimeout) || now() < sent + seconds + STALL) throw error;
+        // The client's own socket timeout has expired in that stall too, so it reconnects and sends the request again.
+        reply = await within(request, seconds / 2);
+      }
       this.backlog.isCutOff = false;
       this.#breaker.noteAnswer(this.#breaker.streaks.size ? this.#driver.shardOf(key) : ONLY_SHARD, sent);
       return reply;

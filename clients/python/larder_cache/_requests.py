@@ -11,7 +11,7 @@ from ._backlog import backlog_of
 from ._breaker import ONLY_SHARD
 from ._connections import is_cluster, library_of
 from ._options import Settings
-from ._runtime import Command, Deadline, Tasks, Threads, Work, now
+from ._runtime import Command, Deadline, PoolTimeout, Tasks, Threads, Work, now
 
 T = TypeVar("T")
 POLL = 0.02
@@ -66,7 +66,7 @@ class Requests:
 
     def is_pool_full(self, error: Exception) -> bool:
         phrases = ("Too many connections", "No connection available")
-        return isinstance(error, self.exceptions.MaxConnectionsError) or says(error, *phrases)
+        return isinstance(error, (self.exceptions.MaxConnectionsError, PoolTimeout)) or says(error, *phrases)
 
     def is_outage(self, error: Exception) -> bool:
         """Whether the server has not answered."""
@@ -157,10 +157,15 @@ class Requests:
         self, commands: Sequence[Command], patience: float | None, sent: float, error: Exception
     ) -> Any:
         """Waits for a full pool, and repeats a read once after a closed connection or a stall of the event loop."""
-        may_repeat, pause = commands[0][0] in READS, POLL
+        is_read = may_repeat = commands[0][0] in READS
+        pause = POLL
         while True:
             is_mishap = now() < sent + self.settings.request_timeout / 2 or Deadline.stalled_at > sent
-            if self.is_pool_full(error) and now() < sent + self.settings.deletion_timeout:
+            if isinstance(error, PoolTimeout):
+                if not is_read or now() >= sent + self.settings.deletion_timeout:
+                    return [error] * len(commands)
+                self.repeated_at = now()
+            elif self.is_pool_full(error) and now() < sent + self.settings.deletion_timeout:
                 await self.runtime.sleep(pause)
                 pause = min(2 * pause, RETRY)
             elif may_repeat and is_mishap and self.is_outage(error) and not self.is_failing(key_of(commands[0])):

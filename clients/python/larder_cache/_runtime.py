@@ -175,6 +175,10 @@ class Deadline:
             raise asyncio.CancelledError
 
 
+class PoolTimeout(TimeoutError):
+    """A request has spent some or all of its time in the queue of a blocking pool. It may still have been sent."""
+
+
 class Tasks:
     event = asyncio.Event
     semaphore = asyncio.Semaphore
@@ -185,15 +189,22 @@ class Tasks:
         self.client, self.request_timeout = client, settings.request_timeout
         # The event loop holds tasks only weakly.
         self.tasks: set[asyncio.Task[Any]] = set()
+        self.has_free_connection = getattr(getattr(client, "connection_pool", None), "can_get_connection", None)
 
     def disconnect(self) -> None:
         """Requests use only the application's connections."""
 
     async def send(self, commands: Sequence[Command], patience: float | None) -> Any:
-        with Deadline(patience or self.request_timeout):
-            if len(commands) > 1:
-                return await pipeline(self.client, commands)
-            return [await self.client.execute_command(*commands[0], NEVER_DECODE=True)]
+        must_wait = self.has_free_connection and not self.has_free_connection()
+        try:
+            with Deadline(patience or self.request_timeout):
+                if len(commands) > 1:
+                    return await pipeline(self.client, commands)
+                return [await self.client.execute_command(*commands[0], NEVER_DECODE=True)]
+        except TimeoutError as error:
+            if must_wait:
+                raise PoolTimeout("the client's pool had no free connection in time") from error
+            raise
 
     async def send_to_any(self, command: Command, patience: float) -> Any:
         with Deadline(patience):
