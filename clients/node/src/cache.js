@@ -12,7 +12,7 @@ const { Kinds } = require("./kinds.js");
 const { checkLifetime, timesOf } = require("./lifetime.js");
 const { accepts, handTags, handed, outerLoads } = require("./loading.js");
 const { Local, noteInvalidated } = require("./local.js");
-const { Miss } = require("./miss.js");
+const { Miss, loadAlone } = require("./miss.js");
 const { Names } = require("./names.js");
 const { Outage } = require("./outage.js");
 const { Refreshes } = require("./refreshes.js");
@@ -532,6 +532,7 @@ class Cache {
 
   /** @param {Item} item @param {Call} call */
   async #miss(item, call) {
+    if (!this.#outage && item.entry.state === "miss" && item.entry.token && !this.#parts.crowds.has(item.name)) return loadAlone(this.#parts, call, item);
     return (await this.#misses([item], call)).get(item.name);
   }
 

@@ -160,4 +160,24 @@ class Miss {
   }
 }
 
-module.exports = { Miss };
+/** The usual miss: this call has the lease, and no other caller of this process wants the key yet. @param {Parts} parts @param {Call} call @param {Item} item */
+async function loadAlone(parts, call, { key, name, entry }) {
+  handTags(parts, call.tags);
+  parts.store.count("misses");
+  if (call.signal?.aborted) {
+    void parts.store.release(name, entry);
+    throw call.signal.reason;
+  }
+  const crowd = Crowd.of(parts.crowds, name);
+  crowd.calls.set(call, call.began);
+  crowd.observe(entry);
+  try {
+    const [loaded] = await new Load(parts, call, [{ key, name, entry, crowd }]).values();
+    return handed(parts, loaded.entry, call).value;
+  } finally {
+    crowd.calls.delete(call);
+    for (const load of crowd.loads) load.abortUnlessWanted();
+  }
+}
+
+module.exports = { Miss, loadAlone };
