@@ -58,6 +58,14 @@ class Arguments(unittest.TestCase):
         for zone in ["Europe/Berlin", "Africa/Lagos"]:
             assert read(datetime(2026, 1, 15, tzinfo=ZoneInfo(zone))) == zone
 
+    def test_a_value_and_its_text_do_not_share_a_result(self) -> None:
+        read = self.cache.cached("{it}", ttl=600)(lambda it: repr(it))
+        values = [1, -2.5, True, UUID(int=1), date(2020, 1, 2)]
+        with self.assertLogs("larder_cache"):
+            for value in [*values, *map(str, values), "me", "me"]:
+                assert read(value) == repr(value)
+        assert self.cache.stats()["hits"] == 1
+
     def test_equal_sets_and_mappings_share_a_key(self) -> None:
         rows = [2, 1]
         read = self.cache.cached("{it}", ttl=600)(lambda it: rows.pop())

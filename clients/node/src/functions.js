@@ -22,6 +22,8 @@ const DEPTH_MAX = 2;
 const SEPARATORS = /[ -/:-@[-`{-~]/g;
 const JOINED = "an item of a list contains the text that joins the items in the key. Use keyOf for the list.";
 const RUNS_ON = "an argument contains the text that follows it in the key. Put that argument last, or use another separator.";
+const SHIFTS = "an item could be in either of two lists that the key joins. Use keyOf for the lists.";
+const MIXED = "an argument is sometimes a number, and sometimes the text of one. Convert it to one type.";
 const LOOKS_LIKE_NULL = "the strings 'null' and 'undefined' would share their keys with those values.";
 const LOSES_PART = "the key loses a part of an argument, as the text of a Date or of an array does. Use keyOf for it.";
 const OVERLAPS = "their key could also be that of another function. Begin each function's key with a text of its own.";
@@ -104,6 +106,8 @@ class Keys {
   #positions = [];
   /** The shapes that may own some of this function's keys, and the number of known shapes when they were chosen. @type {[Shape[], number]} */
   #rivals = [[], 0];
+  /** The type in which each argument first had a number, or the text of one. @type {string[]} */
+  #numberTypes = [];
 
   /**
    * @param {Function} fn @param {Describe} describe @param {readonly (number | string)[]} ignore
@@ -169,15 +173,37 @@ class Keys {
     return [...separators].some((at) => keepsWith(split(at))) && !keepsWith([...list, "other"]);
   }
 
+  /** Whether the key stays when the last item of one list moves to the next. @param {unknown} self @param {unknown[]} args @param {Path} from @param {Path} to @param {string} key */
+  #joinsLists(self, args, from, to, key) {
+    const [first, second] = [valueAt(args, from), valueAt(args, to)];
+    if (!first.length || from.every((it, at) => it === to[at])) return false;
+    const keepsWith = (/** @type {unknown[]} */ other) => keeps(() => this.describe.apply(self, replaced(replaced(args, from, first.slice(0, -1)), to, other)), key);
+    return keepsWith([first.at(-1), ...second]) && !keepsWith(second);
+  }
+
+  /**
+   * A key may have the same text for 1 and "1". Then only the type that this process has met first is cached.
+   * @param {unknown} self @param {unknown[]} args @param {number} at @param {string} key
+   */
+  #hasChangedType(self, args, at, key) {
+    const value = args[at];
+    const twin = typeof value === "number" ? `${value}` : typeof value === "string" && Number(value);
+    if (twin === false || `${twin}` !== `${value}` || (this.#numberTypes[at] ??= typeof value) === typeof value) return false;
+    return keeps(() => this.describe.apply(self, replaced(args, [at], twin)), key) && !keeps(() => this.describe.apply(self, replaced(args, [at], "other")), key);
+  }
+
   /** Returns the reason why another call could have this key, if there is one. @param {unknown} self @param {unknown[]} args @param {string} key */
   ambiguity(self, args, key) {
     if (args.some((it) => losesPartOf(key, it))) return LOSES_PART;
-    if (partsOf(args, Array.isArray).some((path) => this.#joinsAtOwnText(self, args, path, key))) return JOINED;
+    const lists = partsOf(args, Array.isArray);
+    if (lists.some((path) => this.#joinsAtOwnText(self, args, path, key))) return JOINED;
+    if (lists.slice(1).some((path, at) => this.#joinsLists(self, args, lists[at], path, key))) return SHIFTS;
+    if (args.some((_, at) => this.#hasChangedType(self, args, at, key))) return MIXED;
     /** @type {unknown[]} */
     const leaves = [];
-    const pieces = this.#try(self, marked(args, leaves))?.map((it, at) => (at % 2 ? `${leaves[Number(it)]}` : it));
+    const pieces = this.#try(self, marked(args, leaves))?.map((it, at) => (at % 2 ? `${leaves[Number(it)]}` : it)) ?? [];
     // A key that escapes or hashes its arguments differs from the trial key.
-    for (let at = pieces?.join("") === key ? 1 : Infinity; pieces && at < pieces.length; at += 2) {
+    for (let at = pieces.join("").toLowerCase() === key.toLowerCase() ? 1 : Infinity; at < pieces.length; at += 2) {
       const [value, text] = pieces.slice(at, at + 2);
       if (at + 2 < pieces.length && (value + text).indexOf(text) < value.length) return RUNS_ON;
       if (value === "null" || value === "undefined") return LOOKS_LIKE_NULL;

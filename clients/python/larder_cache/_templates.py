@@ -18,9 +18,11 @@ from ._names import Names
 
 Scalar = str | Number | UUID | date | Enum | None
 OWNERS_MAX = 10_000
+TEXT_OF_SCALAR = re.compile(r"True|False|-?\d[\d .:eE+-]*|[0-9a-f-]{36}")
 UNCACHED = "Some calls with the key %r are not cached, because %s"
 RUNS_ON = "an argument contains the text that follows it. Put that argument last, or use another separator."
 LOOKS_LIKE_NONE = "the string 'None' would share its key with None."
+MIXED = "an argument is sometimes a number, UUID or date, and sometimes the text of one. Convert it to one type."
 LOOKS_LIKE_DIGEST = "a string has the form in which a key contains a list or a mapping."
 IN_OTHER_CACHE = "their key falls under another cache of this process."
 OVERLAPS = "their key could also be that of another function. Begin each function's key with a text of its own."
@@ -128,6 +130,8 @@ class Template:
         self.function, self.key, self.tags, self.ignore = function, key, tags, ignore
         self.signature, self.name = inspect.signature(function), getattr(function, "__qualname__", repr(function))
         self.warned: set[str] = set()
+        # Whether each field first came as a text, among the values that could have the other form too.
+        self.is_text: dict[str, bool] = {}
         self.prefix, self.shape, self.known = "", Shape(), Owners()
         # The templates that may own some of this one's keys, and the number of known templates when they were chosen.
         self.rivals: tuple[list[Shape], int] = [], 0
@@ -197,6 +201,8 @@ class Template:
             return LOOKS_LIKE_NONE
         if any(isinstance(value, str) and DIGEST.fullmatch(value) for value in values):
             return LOOKS_LIKE_DIGEST
+        if any(map(self.has_changed_form, self.fields, values)):
+            return MIXED
         if self.is_in_other_cache(key):
             return IN_OTHER_CACHE
         if self.rivals[1] != len(self.known):
@@ -204,6 +210,12 @@ class Template:
             related = [it for it in shapes if it != self.shape and (it[0].startswith(start) or start.startswith(it[0]))]
             self.rivals = [it for it in related if rank(it) >= rank(self.shape)], len(shapes)
         return OVERLAPS if any(fields_in(self.prefix + key, it) is not None for it in self.rivals[0]) else None
+
+    def has_changed_form(self, field: str, value: object) -> bool:
+        """Stored keys have the same text for 1 and "1", so only the form that this process has met first is cached."""
+        is_text = isinstance(value, str)
+        has_twin = TEXT_OF_SCALAR.fullmatch(value) if isinstance(value, str) else isinstance(value, Number | UUID | date)
+        return bool(has_twin) and self.is_text.setdefault(field, is_text) != is_text
 
     def is_in_other_cache(self, key: str) -> bool:
         return bool(self.names.inner and self.names.other_cache(self.prefix + key))
