@@ -206,12 +206,29 @@ impl<'s> App<'s> {
             self.routes.remove(&route)
         };
         let node = known.unwrap_or_else(|| self.entry(site));
-        self.follow(
-            node,
-            route,
-            commands,
-            if self.has_map { REDIRECTS_WITH_MAP } else { REDIRECTS },
-        )
+        if !self.has_map {
+            return self.follow(node, route, commands, REDIRECTS);
+        }
+        match self.follow(node, route, commands, REDIRECTS_WITH_MAP) {
+            Outcome::Refused if self.learns_of_removal(node, route) => {
+                self.follow(self.routes[&route], route, commands, REDIRECTS_WITH_MAP)
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// A node may be removed before a client has asked it for one of its last slots, and then it redirects nobody. So after a
+    /// refusal, cluster clients read their map from another node. Returns whether this one has no slot there.
+    fn learns_of_removal(&mut self, node: u16, route: (usize, u16)) -> bool {
+        let (others, refusal) =
+            (self.stage.state().sites[HOME].entries.clone(), self.last_error.clone());
+        let is_removed = others.into_iter().filter(|other| *other != node).any(|other| {
+            self.read_map(other).is_ok()
+                && self.routes.contains_key(&route)
+                && self.routes.values().all(|owner| *owner != node)
+        });
+        self.last_error = refusal;
+        is_removed
     }
 
     fn follow(
