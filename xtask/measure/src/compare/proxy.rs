@@ -249,10 +249,18 @@ impl Bench {
         options: &str,
         requests: u32,
     ) -> Result<[Figures; 2]> {
+        self.in_turns(routes, |route| self.turn(route, options, requests))
+    }
+
+    fn in_turns(
+        &self,
+        routes: [&Route<'_>; 2],
+        turn: impl Fn(&Route<'_>) -> Result<Figures>,
+    ) -> Result<[Figures; 2]> {
         let mut turns = [Vec::new(), Vec::new()];
         for _ in 0..self.turns {
             for (route, own) in routes.iter().zip(&mut turns) {
-                own.push(self.turn(route, options, requests)?);
+                own.push(turn(route)?);
             }
         }
         Ok(turns.map(|own| Figures {
