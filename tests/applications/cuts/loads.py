@@ -191,6 +191,8 @@ class Queues(Load):
 
     def hold(self, is_held):
         if not is_held:
+            # A primary that has lost both replicas serves for a moment longer, and would stop in the middle of the next job.
+            time.sleep(1)
             self.running.set()
             return
         self.running.clear()

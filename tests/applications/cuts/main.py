@@ -10,7 +10,7 @@ import tempfile
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 
 from loads import Clients, Queues
@@ -58,7 +58,8 @@ def play(scene, seconds, order, site, load):
         case "kill-proxy" if site.balancer:
             stop([site.balancer], seconds / 10, load)
         case "restart-proxy" if site.balancer:
-            site.balancer.stop(signal.SIGTERM)
+            with at_rest(load) if isinstance(load, Queues) else nullcontext():
+                site.balancer.stop(signal.SIGTERM)
             site.balancer.start()
         case "failover":
             site.tool("failover", f"{hosts[max(order[:2])]}:7000", "--yes")
