@@ -158,7 +158,7 @@ pub const CI: Tier = Tier {
             &[Cargo("test --workspace --bin larder-checks")],
         )
         .covering(&[&["xtask/checks/"]])
-        .at(Compiling),
+        .at(Patient),
         step(
             "together",
             "features keep their promises in combination",
