@@ -38,6 +38,8 @@ pub fn check_apart([first, second]: &[Vec<u16>; 2]) -> Result<()> {
             );
             Ok(())
         })?;
+        // `geo status` reports such a key, because its changes reach no other region.
+        eventually(|| ask(to, 1, &format!("DEL {KEY}")).map(drop))?;
     }
     Ok(())
 }
