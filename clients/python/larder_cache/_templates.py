@@ -214,7 +214,7 @@ class Template:
     def has_changed_form(self, field: str, value: object) -> bool:
         """Stored keys have the same text for 1 and "1", so only the form that this process has met first is cached."""
         is_text = isinstance(value, str)
-        has_twin = TEXT_OF_SCALAR.fullmatch(value) if isinstance(value, str) else isinstance(value, Number | UUID | date)
+        has_twin = TEXT_OF_SCALAR.fullmatch(str(value)) if is_text else isinstance(value, Number | UUID | date)
         return bool(has_twin) and self.is_text.setdefault(field, is_text) != is_text
 
     def is_in_other_cache(self, key: str) -> bool:

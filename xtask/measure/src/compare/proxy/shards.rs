@@ -77,7 +77,8 @@ fn paced_turn(route: &Route<'_>) -> Result<Figures> {
     for client in &mut clients {
         (0..100).try_for_each(|key| client.try_ask(format!("GET key:{key}")).map(drop))?;
     }
-    let (before, begun, count) = (route.spent()?, Instant::now(), PACED_RATE * PACED_SECONDS);
+    let count = PACED_RATE * PACED_SECONDS;
+    let (before, begun) = (route.spent()?, Instant::now());
     let mut times = Vec::new();
     for number in 0..count {
         sleep((Duration::from_secs(1) * number / PACED_RATE).saturating_sub(begun.elapsed()));
