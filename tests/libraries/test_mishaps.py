@@ -139,6 +139,18 @@ class EventLoop(unittest.IsolatedAsyncioTestCase):
             await pool.release(held)
             assert await read == 1
 
+    async def test_a_blocking_pool_that_stays_full_trips_the_breaker(self) -> None:
+        pool = redis.asyncio.BlockingConnectionPool(port=server().port, max_connections=1)
+        async with redis.asyncio.Redis.from_pool(pool) as client:
+            cache = AsyncCache(client, next(names), request_timeout=0.05)
+            await pool.get_connection()
+            with mock.patch.object(client, "execute_command", wraps=client.execute_command) as requests:
+                for _ in range(3):
+                    assert await cache.get("k") is None
+                requests.reset_mock()
+                assert await cache.get("k") is None
+            requests.assert_not_called()
+
 
 class Shards(unittest.TestCase):
     @each(LIBRARIES)

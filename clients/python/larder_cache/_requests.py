@@ -162,8 +162,11 @@ class Requests:
         while True:
             is_mishap = now() < sent + self.settings.request_timeout / 2 or Deadline.stalled_at > sent
             if isinstance(error, PoolTimeout):
-                if not is_read or now() >= sent + self.settings.deletion_timeout:
+                if not is_read:
                     return [error] * len(commands)
+                # A frozen server fills the pool too, with the application's own requests. The breaker must learn of that.
+                if now() >= sent + self.settings.deletion_timeout:
+                    return [TimeoutError(*error.args)] * len(commands)
                 self.repeated_at = now()
             elif self.is_pool_full(error) and now() < sent + self.settings.deletion_timeout:
                 await self.runtime.sleep(pause)
