@@ -127,6 +127,7 @@ test("arguments cannot run into each other, or reach the key of another function
     [(a, b) => `${a}:${b}`.toLowerCase(), ["X", "y:z"], ["X:y", "z"], true],
     [(a, b) => [...a, ...b].join(), [["x"], ["y", "z"]], [["x", "y"], ["z"]], false],
     [(a) => `k${a}`, [1], ["1"], true],
+    [({ id }) => `k${id}`, [{ id: 1 }], [{ id: "1" }], true],
     [(a) => `k${a}`, [null], ["null"], true],
     [(a) => `k${a}`, [["x", "y"]], [["x,y"]], true],
     [(a) => encodeURIComponent(a), [["x", "y"]], [["x,y"]], true],

@@ -19,6 +19,8 @@ const FIRST_MARKER = 731_905_400;
 const MARKER = /7319054(\d\d)/;
 const MARKERS_MAX = 100;
 const DEPTH_MAX = 2;
+/** Each trial builds the whole key again, so a table of rows is tried only at its first ones. */
+const JOINED_LISTS_MAX = 8;
 const SEPARATORS = /[ -/:-@[-`{-~]/g;
 const JOINED = "an item of a list contains the text that joins the items in the key. Use keyOf for the list.";
 const RUNS_ON = "an argument contains the text that follows it in the key. Put that argument last, or use another separator.";
@@ -106,8 +108,8 @@ class Keys {
   #positions = [];
   /** The shapes that may own some of this function's keys, and the number of known shapes when they were chosen. @type {[Shape[], number]} */
   #rivals = [[], 0];
-  /** The type in which each argument first had a number, or the text of one. @type {string[]} */
-  #numberTypes = [];
+  /** The type in which each argument, or property of one, first had a number or the text of one. @type {Map<string, string>} */
+  #numberTypes = new Map();
 
   /**
    * @param {Function} fn @param {Describe} describe @param {readonly (number | string)[]} ignore
@@ -183,13 +185,17 @@ class Keys {
 
   /**
    * A key may have the same text for 1 and "1". Then only the type that this process has met first is cached.
-   * @param {unknown} self @param {unknown[]} args @param {number} at @param {string} key
+   * @param {unknown} self @param {unknown[]} args @param {Path} path @param {string} key
    */
-  #hasChangedType(self, args, at, key) {
-    const value = args[at];
+  #hasChangedType(self, args, path, key) {
+    const value = valueAt(args, path);
     const twin = typeof value === "number" ? `${value}` : typeof value === "string" && Number(value);
-    if (twin === false || `${twin}` !== `${value}` || (this.#numberTypes[at] ??= typeof value) === typeof value) return false;
-    return keeps(() => this.describe.apply(self, replaced(args, [at], twin)), key) && !keeps(() => this.describe.apply(self, replaced(args, [at], "other")), key);
+    if (twin === false || `${twin}` !== `${value}`) return false;
+    const first = this.#numberTypes.get(`${path}`);
+    // The names of properties may come from a request.
+    if (!first && this.#numberTypes.size < OWNERS_MAX) this.#numberTypes.set(`${path}`, typeof value);
+    const keepsWith = (/** @type {unknown} */ other) => keeps(() => this.describe.apply(self, replaced(args, path, other)), key);
+    return Boolean(first) && first !== typeof value && keepsWith(twin) && !keepsWith("other");
   }
 
   /** Returns the reason why another call could have this key, if there is one. @param {unknown} self @param {unknown[]} args @param {string} key */
@@ -197,8 +203,9 @@ class Keys {
     if (args.some((it) => losesPartOf(key, it))) return LOSES_PART;
     const lists = partsOf(args, Array.isArray);
     if (lists.some((path) => this.#joinsAtOwnText(self, args, path, key))) return JOINED;
-    if (lists.slice(1).some((path, at) => this.#joinsLists(self, args, lists[at], path, key))) return SHIFTS;
-    if (args.some((_, at) => this.#hasChangedType(self, args, at, key))) return MIXED;
+    if (lists.slice(1, JOINED_LISTS_MAX).some((path, at) => this.#joinsLists(self, args, lists[at], path, key))) return SHIFTS;
+    const paths = args.flatMap((/** @type {any} */ it, at) => (isPlain(it) ? Object.keys(it).map((name) => [at, name]) : [[at]]));
+    if (paths.some((path) => this.#hasChangedType(self, args, path, key))) return MIXED;
     /** @type {unknown[]} */
     const leaves = [];
     const pieces = this.#try(self, marked(args, leaves))?.map((it, at) => (at % 2 ? `${leaves[Number(it)]}` : it)) ?? [];
