@@ -22,6 +22,8 @@ const MEMORY_CHANGE_SHARE: usize = 16;
 
 /// After few changes, the next walk waits so long for each key. That keeps it near a thousandth of a core.
 const REST_PER_KEY: Duration = Duration::from_micros(250);
+/// The same while no key is known to be unevictable.
+const REST_PER_EVICTABLE_KEY: Duration = Duration::from_millis(2);
 /// The tools consult the count before they take the protection from a group of keys.
 const REST_MAX: Duration = Duration::from_mins(1);
 
@@ -47,9 +49,12 @@ impl Surveyor {
         let keyspace = &server.node.engine.keyspace;
         let keys: usize =
             (0..=u8::MAX).take(keyspace.databases()).map(|db| keyspace.len(DbIndex(db))).sum();
-        let rest = REST_PER_KEY.saturating_mul(keys.try_into().unwrap_or(u32::MAX)).min(REST_MAX);
+        let may_find_any = self.may_find_any(server, keys);
+        let per_key = if may_find_any { REST_PER_KEY } else { REST_PER_EVICTABLE_KEY };
+        let rest = per_key.saturating_mul(keys.try_into().unwrap_or(u32::MAX)).min(REST_MAX);
         // In a full cache, unevictable data grows only by evicting other keys.
-        let is_due = changes[1].abs_diff(self.changes[1]) > keys as u64 / 4
+        let has_turned_over = changes[1].abs_diff(self.changes[1]) > keys as u64 / 4;
+        let is_due = has_turned_over && may_find_any
             || self::totals(server).unevictable_bytes() > server.node.config().maxmemory / 2
             || !exceeded_shares(server).is_empty()
             || self.ended.is_none_or(|at| at.elapsed() >= rest);
@@ -61,6 +66,17 @@ impl Surveyor {
             self.room = server.room_for_shares();
             server.node.evictions.shares.begin_census();
         }
+    }
+
+    /// A cache of nothing but evictable keys would otherwise read four keys for each that it writes.
+    fn may_find_any(&self, server: &Server, keys: usize) -> bool {
+        let (keyspace, evictions) = (&server.node.engine.keyspace, &server.node.evictions);
+        let databases = (0..=u8::MAX).take(keyspace.databases()).map(DbIndex);
+        let volatile: usize = databases.map(|db| keyspace.volatile_len(db)).sum();
+        volatile < keys
+            || !self.exempt.unsharded.is_empty()
+            || totals(server).unevictable_bytes() > 0
+            || self.exempt.kept.as_ref().is_some_and(|it| evictions.shares.may_have_gained_keys(it))
     }
 
     fn step(&mut self, server: &Server) {

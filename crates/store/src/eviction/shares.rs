@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use larder_base::Slot;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use parking_lot::Mutex;
@@ -13,7 +14,7 @@ use parking_lot::Mutex;
 use super::sampling::Held;
 use super::{Choice, Eviction, Policy};
 use crate::expiry::KEPT_FOREVER;
-use crate::kept::{Kept, Share};
+use crate::kept::{Keeping, Kept, Share};
 use crate::keyspace::DbIndex;
 use crate::table::Marks;
 
@@ -46,6 +47,8 @@ struct Ledger {
     allowance: u64,
     /// The last sample has found all groups far below their shares.
     is_far: bool,
+    /// A sample has met a kept key since the last census began.
+    has_met_kept: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -110,8 +113,9 @@ impl Shares {
         };
         let is_far = |bounds: &[[u64; 2]]| slack(bounds) > Some(room / 8);
         let glance = was_far.then(|| sample(choice, rules, GLANCE_RECORDS, rng));
-        let bounds = glance.filter(|bounds| is_far(bounds));
-        let bounds = bounds.unwrap_or_else(|| sample(choice, rules, SAMPLE_RECORDS, rng));
+        let glance = glance.filter(|it| is_far(&it.bounds));
+        let Sample { bounds, has_met_kept } =
+            glance.unwrap_or_else(|| sample(choice, rules, SAMPLE_RECORDS, rng));
         let mut ledger = self.0.lock();
         let ledger = ledger.of(rules);
         for ((account, limit), [least, _]) in ledger.accounts.iter_mut().zip(limits()).zip(&bounds)
@@ -121,6 +125,7 @@ impl Shares {
         // A sample may have missed a small group altogether.
         ledger.allowance = (slack(&bounds).unwrap_or(0) / 2).max(room / STEP_SHARE);
         ledger.is_far = is_far(&bounds);
+        ledger.has_met_kept |= has_met_kept;
         ledger.largest_excess()
     }
 
@@ -140,7 +145,14 @@ impl Shares {
 
     /// Notes that a census begins.
     pub fn begin_census(&self) {
-        self.0.lock().accounts.iter_mut().for_each(|account| account.evicted = 0);
+        let mut ledger = self.0.lock();
+        ledger.accounts.iter_mut().for_each(|account| account.evicted = 0);
+        ledger.has_met_kept = false;
+    }
+
+    /// Whether keys with a TTL may have become kept since the last census began. Without shares, no sample tells.
+    pub fn may_have_gained_keys(&self, rules: &Kept) -> bool {
+        rules.shares().is_empty() || self.0.lock().has_met_kept
     }
 
     /// Takes the bytes that a census has found in each group, and returns by how much they exceed the shares.
@@ -191,8 +203,14 @@ impl<'a> Choice<'a> {
     }
 }
 
-/// The least and the most bytes that each group is likely to have, going by about so many records.
-fn sample(choice: &Choice<'_>, rules: &Kept, records: usize, rng: &mut Rng) -> Vec<[u64; 2]> {
+struct Sample {
+    /// The least and the most bytes that each group is likely to have.
+    bounds: Vec<[u64; 2]>,
+    has_met_kept: bool,
+}
+
+/// Reads about so many records.
+fn sample(choice: &Choice<'_>, rules: &Kept, records: usize, rng: &mut Rng) -> Sample {
     let keyspace = choice.keyspace;
     let databases = (0..=u8::MAX).take(keyspace.databases()).map(DbIndex);
     let databases =
@@ -202,19 +220,25 @@ fn sample(choice: &Choice<'_>, rules: &Kept, records: usize, rng: &mut Rng) -> V
     let stride = thinning.min(STRIDE_MAX * SAMPLE_RECORDS / records);
     let mut estimates = vec![Estimate::default(); rules.shares().len()];
     let mut in_visit = vec![0; estimates.len()];
+    let mut has_met_kept = false;
     for db in databases {
-        let slots = keyspace.occupied_slots(db);
-        for slot in slots.into_iter().skip(rng.below_usize(stride)).step_by(stride) {
+        let slots = (0..=u16::MAX).take(Slot::COUNT).skip(rng.below_usize(stride));
+        for slot in slots.step_by(stride) {
             // A slot that is left out makes the estimate lower, which costs no key.
-            let Some(data) = keyspace.try_lock(db, slot) else { continue };
+            let Some(data) = keyspace.try_lock(db, slot).filter(|it| it.table.len() > 0) else {
+                continue;
+            };
             let all = data.table.buckets();
             let count = (all * stride).div_ceil(thinning).min(all).min(VISIT_BUCKETS_MAX);
             let first = rng.below_usize(all.max(1));
             let marks = Marks(1, KEPT_FOREVER - 1);
             data.table.prefetch_heads(first..first + count, marks);
             data.table.sample(first..first + count, [marks; 2], |record, _, _| {
-                let group = choice.settings.share_of(db, record);
-                if let Some(bytes) = group.and_then(|group| in_visit.get_mut(group)) {
+                let keeping = rules.keeping(db.0, record.key());
+                has_met_kept |= keeping.is_some();
+                if let Some(Keeping::InShare(group)) = keeping
+                    && let Some(bytes) = record.deadline().and(in_visit.get_mut(group))
+                {
                     *bytes += Held::footprint(record);
                 }
             });
@@ -224,7 +248,7 @@ fn sample(choice: &Choice<'_>, rules: &Kept, records: usize, rng: &mut Rng) -> V
             }
         }
     }
-    estimates.iter().map(Estimate::bounds).collect()
+    Sample { bounds: estimates.iter().map(Estimate::bounds).collect(), has_met_kept }
 }
 
 /// A sum that is estimated from visits to slots. A slot that a hash tag has swollen widens the bounds, instead of raising both.

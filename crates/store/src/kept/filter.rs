@@ -14,6 +14,8 @@ pub(super) struct Filter {
     inner: Grams,
     /// The shortest such text has so many runs, so a probe at each multiple of this meets one of them.
     stride: usize,
+    /// The length of those runs.
+    width: usize,
 }
 
 /// A set of the hashes of short runs of bytes.
@@ -24,6 +26,11 @@ struct Grams {
     bits: [u64; 1 << HASH_WIDTH >> 6],
 }
 
+#[cold]
+fn padded(text: &[u8]) -> [u8; GRAM_BYTES] {
+    std::array::from_fn(|at| text.get(at).copied().unwrap_or(0))
+}
+
 impl Grams {
     fn new(width: usize) -> Grams {
         let mask = u32::from_le_bytes(std::array::from_fn(|at| if at < width { 0xff } else { 0 }));
@@ -32,8 +39,7 @@ impl Grams {
 
     #[inline]
     fn position(&self, text: &[u8]) -> (usize, u64) {
-        let padded = || std::array::from_fn(|at| text.get(at).copied().unwrap_or(0));
-        let gram = text.first_chunk::<GRAM_BYTES>().copied().unwrap_or_else(padded);
+        let gram = text.first_chunk().copied().unwrap_or_else(|| padded(text));
         let hash = (u32::from_le_bytes(gram) & self.mask).wrapping_mul(0x9e37_79b1);
         let hash = hash >> (u32::BITS - HASH_WIDTH);
         (hash as usize >> 6, 1 << (hash & 63))
@@ -63,7 +69,7 @@ impl Filter {
         let width = shortest(true).clamp(1, GRAM_BYTES);
         let mut inner = Grams::new(width);
         texts(true).flat_map(|text| text.windows(width)).for_each(|run| inner.add(run));
-        Filter { starts, inner, stride: shortest(true).saturating_sub(width) + 1 }
+        Filter { starts, inner, width, stride: shortest(true).saturating_sub(width) + 1 }
     }
 
     #[inline]
@@ -72,7 +78,7 @@ impl Filter {
             return true;
         }
         let mut rest = key.get(self.stride - 1..);
-        while let Some(run) = rest {
+        while let Some(run) = rest.filter(|run| run.len() >= self.width) {
             if self.inner.has(run) {
                 return true;
             }
