@@ -129,6 +129,8 @@ struct Database {
     has_new_due: AtomicBool,
     /// The minimum of those ticks, which spares the timer reading all of them ten times a second.
     earliest: Mutex<Option<Tick>>,
+    /// The same for writers; 0 while it is unknown. A deadline after it changes nothing, and most new ones are.
+    known_earliest: AtomicI64,
     /// The giants by all keys, and by the keys with a deadline.
     giants: Padded<[Brief<Option<Arc<Giants>>>; 2]>,
 }
@@ -139,7 +141,9 @@ impl Database {
         let mut earliest = self.earliest.lock();
         if self.has_new_due.load(Ordering::SeqCst) {
             self.has_new_due.store(false, Ordering::SeqCst);
+            self.known_earliest.store(0, Ordering::SeqCst);
             *earliest = self.slots.earliest();
+            self.known_earliest.store(earliest.map_or(0, |tick| tick.0), Ordering::SeqCst);
         }
         *earliest
     }
@@ -605,8 +609,11 @@ impl Keyspace {
     /// Nothing in a slot is due before this tick. Under the slot's lock.
     pub(crate) fn set_due(&self, db: DbIndex, slot: u16, tick: Tick) {
         let database = self.locked_database(db);
-        if let Some(found) = database.slots.find(slot) {
-            found.due().store(tick.0, Ordering::SeqCst);
+        let before = database.slots.find(slot).map(|it| it.due().swap(tick.0, Ordering::SeqCst));
+        // A reader that has yet to withdraw this value will see the tick.
+        let earliest = database.known_earliest.load(Ordering::SeqCst);
+        if earliest != 0 && tick.0 >= earliest && before > Some(earliest) {
+            return;
         }
         // A store for every deadline would move the cache line between the workers. If the flag is still set, the reader has
         // yet to clear it, and then sees the tick.
