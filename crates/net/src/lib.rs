@@ -4,6 +4,7 @@
 mod appending;
 pub mod descriptors;
 pub mod listener;
+mod low_water;
 pub mod mailbox;
 mod outcome;
 pub mod reactor;

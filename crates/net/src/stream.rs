@@ -379,6 +379,12 @@ impl Stream {
         let _ = bytes;
     }
 
+    /// Lets [`Stream::wait`] sleep on until so many bytes have arrived, or the connection ends. Any thread may lower the number, which
+    /// on Linux also ends a wait that has enough. Returns whether the system has accepted it.
+    pub fn wake_reader_at(&self, bytes: u16) -> bool {
+        crate::low_water::set(self.fd.as_fd(), bytes)
+    }
+
     /// The peer.
     pub fn peer(&self) -> &PeerAddr {
         &self.peer

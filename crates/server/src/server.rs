@@ -418,19 +418,55 @@ impl Server {
     /// this process would undo.
     #[inline]
     pub fn secure_journal(&self) {
+        if let Some(goal) = self.send_journal() {
+            self.secure_in_aof(goal, self.may_hand_over());
+        }
+    }
+
+    /// The same for a caller that can be replaced if the disk hangs. It must call [`Server::append_up_to`] with the result.
+    #[inline]
+    pub fn begin_securing(&self) -> Option<Offset> {
+        let (goal, may_hand_over) = (self.send_journal()?, self.may_hand_over());
+        if may_hand_over && self.aof_lending.is_quick() {
+            return Some(goal);
+        }
+        self.secure_in_aof(goal, may_hand_over);
+        None
+    }
+
+    /// Writes the AOF on this thread, however long the disk takes.
+    pub fn append_up_to(&self, goal: Offset) {
+        self.secure_in_aof(goal, false);
+    }
+
+    /// Gives the journal to the replicas. Returns the offset that the AOF has yet to reach.
+    #[inline]
+    fn send_journal(&self) -> Option<Offset> {
         let journal = &self.node.engine.journal;
         // Read first, because the replicas get at least this much.
         let goal = self.durability.gate.is_closing().then(|| journal.end());
         self.replication.send_to_replicas(journal);
-        if let Some(goal) = goal.filter(|goal| !self.durability.gate.is_secured(*goal)) {
-            self.secure_in_aof(goal);
-        }
+        goal.filter(|goal| !self.durability.gate.is_secured(*goal))
+    }
+
+    fn may_hand_over(&self) -> bool {
+        self.cluster.is_on() && !self.replication.replicas.is_empty()
     }
 
     /// Up to where the journal has been [secured](Self::secure_journal). Asking takes no lock.
     #[inline]
     pub fn secured_end(&self) -> Offset {
         self.replication.replicas.pushed().min(self.durability.gate.secured())
+    }
+
+    /// Looks whether anybody reads this replica. Only a cluster's bus can wake one that applies in batches. Call it once a second.
+    pub fn review_readers(&self) {
+        let may_batch = self.replication.is_replica()
+            && self.cluster.has_keepers()
+            && self.replication.replicas.is_empty();
+        let totals = may_batch.then(|| self.reports.totals(self.applier_number()).0);
+        let totals = totals.filter(|it| it.clients.pubsub + it.clients.blocked == 0);
+        self.replication.batching.review_readers(totals.map(|it| it.stats.hits + it.stats.misses));
     }
 
     /// Lets the replies go that wait for a stalled disk, if a replica stands in for it. Call it about ten times a second.
@@ -441,14 +477,14 @@ impl Server {
     }
 
     #[inline(never)]
-    fn secure_in_aof(&self, goal: Offset) {
+    fn secure_in_aof(&self, goal: Offset, must_stay_free: bool) {
         let replicas = &self.replication.replicas;
         let relies = self.aof_lending.is_stalled()
             && !replicas.is_empty()
             && self.durability.gate.relies_on_replica(now());
         let copies = Copies {
             relied_on: if relies { replicas.furthest_sent() } else { Offset(0) },
-            may_hand_over: self.cluster.is_on() && !replicas.is_empty(),
+            must_stay_free,
         };
         self.aof_lending.secure(self, goal, copies);
     }

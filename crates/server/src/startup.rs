@@ -42,6 +42,7 @@ use crate::system::supervisor::Supervisor;
 use crate::system::threads;
 use crate::system::{arguments, daemon, memory_limit};
 use crate::worker::Worker;
+use crate::worker::own_appends::Bench;
 
 /// Why a server has not started, or has failed later.
 pub enum StartError {
@@ -158,7 +159,7 @@ fn run(
     if background {
         daemon::tell_starter();
     }
-    let mut workers = Workers { idle: reactors, running: Vec::new() };
+    let mut workers = Workers { idle: reactors, running: Vec::new(), benches: Vec::new() };
     let mut voter = None;
     let has_loaded =
         load_unless_ended(&server, &signalled, (&mut workers, &mut voter), supervisor)?;
@@ -182,7 +183,7 @@ fn run(
         shutdown::review_drain(&server);
         announce(&server);
         crate::startup::launcher::start_reports(&server)?;
-        keep_running(&server, &signalled, supervisor, memcached, features);
+        keep_running(&server, &signalled, &workers, supervisor, memcached, features);
     }
     supervisor.stopping();
     workers.join()?;
@@ -287,6 +288,7 @@ fn settle(node: &Node, supervisor: Supervisor) {
 struct Workers {
     idle: Vec<Reactor>,
     running: Vec<JoinHandle<io::Result<()>>>,
+    benches: Vec<Arc<Bench>>,
 }
 
 impl Workers {
@@ -306,11 +308,12 @@ impl Workers {
             settings::runtime::start(server)?;
         }
         for (number, reactor) in self.idle.drain(..).enumerate() {
-            let worker = Worker::new(Arc::clone(server), number, reactor, random()?);
-            let server = Arc::clone(server);
+            let worker = Box::new(Worker::new(Arc::clone(server), number, reactor, random()?));
+            let (server, bench) = (Arc::clone(server), Arc::<Bench>::default());
+            self.benches.push(Arc::clone(&bench));
             let thread = std::thread::Builder::new().name(format!("worker-{number}"));
             let thread = thread.spawn(move || {
-                let result = worker.run();
+                let result = worker.run(&bench);
                 // One worker that breaks ends the server: half a server answers half its clients.
                 server.node.stop();
                 result
@@ -339,6 +342,7 @@ fn keep_data(server: &Arc<Server>) {
 fn keep_running(
     server: &Arc<Server>,
     signalled: &AtomicUsize,
+    workers: &Workers,
     supervisor: Supervisor,
     mut memcached: Option<AsMemcached>,
     mut features: features::Features,
@@ -360,6 +364,7 @@ fn keep_running(
         if rounds.is_multiple_of(10) {
             report_work(server, supervisor, &mut shown);
             save::tick(&**server);
+            server.review_readers();
             server.node.review_spare_memory();
             data_folder::tick(&**server);
             server.node.key_stats.tick(crate::system::clock::Instant::now());
@@ -377,6 +382,7 @@ fn keep_running(
         }
         lifecycle::tick(&**server);
         data_folder::restart::tick(&**server, server.cluster.operators.any());
+        workers.benches.iter().for_each(|bench| bench.review(server));
         server.review_disk_stall();
         cluster::disk::review_marker(&**server);
         crate::node::reclaiming::tick(&server.node);

@@ -25,7 +25,7 @@ mod long_requests;
 mod memcached;
 mod memory;
 mod moving;
-
+pub mod own_appends;
 mod parking;
 pub mod placement;
 mod postponed;
@@ -60,6 +60,7 @@ use larder_net::{Event, Reactor, Wait};
 use parking_lot::{Mutex, MutexGuard};
 
 use self::batch::Batch;
+use self::own_appends::Bench;
 use crate::blocking::Waiter;
 use crate::client::connection::{Client, Departure};
 use crate::client::trunk::Multiplexed;
@@ -68,7 +69,7 @@ use crate::dispatch::recorder::CommandRecorder;
 use crate::dispatch::runner::ControlTable;
 use crate::forwarding::Forwarder;
 use crate::node::client_slots::{self, WorkerState};
-use crate::node::worker_messages::{Delivered, WorkerMessage};
+use crate::node::worker_messages::{Delivered, WorkerHandle, WorkerMessage};
 use crate::node::{disk_wait, reclaiming};
 use crate::pubsub::Address;
 use crate::server::Server;
@@ -174,6 +175,15 @@ pub struct Worker {
     long_scripts: stand_in::LongScripts,
 }
 
+/// A loop turn whose requests have run, and whose replies have yet to leave.
+struct Turn<'s> {
+    state: MutexGuard<'s, WorkerState>,
+    begun: Ticks,
+    /// The count of commands at its start.
+    commands: u64,
+    is_limited: bool,
+}
+
 impl Worker {
     /// A worker; the first one accepts, and hands connections out in turn.
     pub fn new(server: Arc<Server>, number: usize, reactor: Reactor, seed: u64) -> Worker {
@@ -218,21 +228,36 @@ impl Worker {
         }
     }
 
-    /// Runs until the server stops.
+    /// Runs until the server stops. The worker waits on the `bench` while its thread writes the AOF.
     ///
     /// # Errors
     /// When the event loop itself breaks.
-    pub fn run(mut self) -> io::Result<()> {
+    pub fn run(mut self: Box<Self>, bench: &Bench) -> io::Result<()> {
         self.watch_listeners()?;
         let server = Arc::clone(&self.server);
         let Some(handle) = server.node.workers.get(self.number) else { return Ok(()) };
         if let Some(id) = crate::system::threads::own_id() {
             handle.thread.get_or_init(|| id);
         }
-        self.serve(&handle.state, &server.node.stopping)
+        let mut events = Vec::new();
+        let _worker = disk_wait::forbid();
+        let mut next_tick = Instant::now() + self.period();
+        while !server.node.is_stopping() {
+            self.wait(&mut events, next_tick)?;
+            let mut turn = self.begin_turn(&server, handle, &handle.state, &events, &mut next_tick);
+            if self.begin_flush(&mut turn.state)
+                && let Some(goal) = server.begin_securing()
+            {
+                let append = || bench.during(self, || server.append_up_to(goal));
+                self = MutexGuard::unlocked(&mut turn.state, append);
+            }
+            self.end_flush(&mut turn.state);
+            self.end_turn(&server, handle, turn);
+        }
+        Ok(())
     }
 
-    /// Turns the event loop until that `is_over`, once at least, or until the server stops.
+    /// Turns the event loop for a stand-in until that `is_over`, once at least, or until the server stops.
     fn serve(&mut self, state: &Mutex<WorkerState>, is_over: &AtomicBool) -> io::Result<()> {
         let server = Arc::clone(&self.server);
         let mut events = Vec::new();
@@ -248,8 +273,7 @@ impl Worker {
         Ok(())
     }
 
-    /// One loop turn.
-    #[inline(always)]
+    /// One loop turn that never waits for the disk where a replica could take over.
     fn turn(
         &mut self,
         server: &Server,
@@ -258,6 +282,20 @@ impl Worker {
         next_tick: &mut Instant,
     ) {
         let Some(handle) = server.node.workers.get(self.number) else { return };
+        let mut turn = self.begin_turn(server, handle, state, events, next_tick);
+        self.flush(&mut turn.state);
+        self.end_turn(server, handle, turn);
+    }
+
+    /// Reads and runs what is ready.
+    fn begin_turn<'s>(
+        &mut self,
+        server: &Server,
+        handle: &WorkerHandle,
+        state: &'s Mutex<WorkerState>,
+        events: &[Event],
+        next_tick: &mut Instant,
+    ) -> Turn<'s> {
         server.node.yield_to_exclusive();
         let begun = Ticks::now();
         self.begun = begun;
@@ -311,7 +349,12 @@ impl Worker {
         if self.queues.memory.is_awaited() {
             self.grant_memory(&mut state);
         }
-        self.flush(&mut state);
+        Turn { state, begun, commands, is_limited }
+    }
+
+    /// What follows the replies.
+    fn end_turn(&mut self, server: &Server, handle: &WorkerHandle, turn: Turn<'_>) {
+        let Turn { mut state, begun, commands, is_limited } = turn;
         if server.shutdown.drain.is_on() || self.queues.draining_since.is_some() {
             self.drain_clients(&mut state);
         }

@@ -165,6 +165,7 @@ impl Core {
                 self.read_link(link, bytes, |core, message, _| core.receive(link, message));
             }
             Event::Saved => self.catch_up_after_save(),
+            Event::WakeReplicas => self.wake_replicas(),
             Event::Data(report) => self.data_reported(report),
             Event::Source(source) => self.source_reached(source),
             Event::Shutdown(step) => self.shutdown_step(step),

@@ -63,6 +63,8 @@ pub enum Event {
     Data(DataReport),
     /// The save has ended during which [`Core::handle_unsaved`](super::Core::handle_unsaved) was called.
     Saved,
+    /// A client waits for this primary's replicas. They get a heartbeat, because any packet makes them apply their stream at once.
+    WakeReplicas,
     /// In no-loss mode: how far the replicas of this primary are.
     Report(Report),
     /// On a replica: the replication link has reached this server. Send an [`Event::Data`] before, and call

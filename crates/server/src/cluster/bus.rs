@@ -121,6 +121,9 @@ impl Bus {
             let wait = if self.left.is_empty() && cluster.outbox.bytes() == 0 { wait } else { 0 };
             let wait = if self.next_table.try_install(&*server) { wait } else { wait.min(2) };
             self.poll(Duration::from_millis(wait), &mut happened);
+            if !happened.is_empty() {
+                server.replication().batching.note_bus_packet();
+            }
             if let Some(inbox) = cluster.inbox.get() {
                 inbox.drain(&mut requests);
             }
@@ -232,6 +235,7 @@ impl Bus {
         match request {
             Request::Look => self.obey(),
             Request::Announce => self.tell(Event::Data(report(&*self.server))),
+            Request::WakeReplicas => self.tell(Event::WakeReplicas),
             Request::Command(command, waiter) => self.command(command, Waiting::Client(waiter)),
             Request::Ask(command, sender) => self.command(command, Waiting::Thread(sender)),
             Request::SetSlot(slot, change, patience, waiter) => {
@@ -579,8 +583,13 @@ impl Bus {
             let Some(link) = self.links.get(&token).filter(|link| !link.begun) else { return };
             match link.stream.read(&mut self.buffer) {
                 ReadOutcome::Bytes(count) => {
+                    // The socket is watched for its level, so a short read needs no further one to find it empty.
+                    let is_drained = count < self.buffer.len() && !link.stream.holds_input();
                     let bytes = self.buffer.exactly(..count).to_vec();
                     self.screen(token, bytes);
+                    if is_drained {
+                        return;
+                    }
                 }
                 ReadOutcome::WouldBlock => return,
                 ReadOutcome::Closed => {

@@ -102,6 +102,8 @@ pub enum Request {
     Look,
     /// The core has something to announce at once.
     Announce,
+    /// A client waits for the replicas, which may be applying their stream in batches.
+    WakeReplicas,
 }
 
 /// See the head of this file.

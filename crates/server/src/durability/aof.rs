@@ -346,7 +346,10 @@ impl Writer {
             && server.durability().gate.relies_on_replica(now())
             && !lending.is_awaited();
         if is_batching {
-            let wait = || server.engine().journal.wait_for_batch(before.plus(BATCH_BYTES), LOOK);
+            let journal = &server.engine().journal;
+            // A primary's workers write the file themselves, so only the syncs are left.
+            let bytes = if journal.records_effects() { SYNC_BYTES / 4 } else { BATCH_BYTES };
+            let wait = || journal.wait_for_batch(before.plus(bytes), LOOK);
             lending.during(&mut self.log, wait)?;
         } else if idle {
             self.rest(promise)?;

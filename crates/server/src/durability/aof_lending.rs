@@ -4,6 +4,9 @@
 //! is much cheaper than waking the thread and waiting for it. While the thread needs the log, replies wait at the commit gate. A worker
 //! never waits for the thread, because that may need the exclusive section.
 //!
+//! Where a replica could take over, a hanging disk must not stop the event loop. There a worker writes only while the disk is quick, and
+//! only where a stand-in can take its loop over (`worker::own_appends`).
+//!
 //! A replica stands in for the file only while the disk *stalls*: from when a reply has waited for `STALL_MS`, until a write is quick again.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -20,7 +23,10 @@ use crate::system::clock::{Instant, uptime_ms};
 /// A write that takes this long during an fsync shows that the file system makes writes wait for syncs.
 const STALL: Duration = Duration::from_millis(50);
 /// The disk stalls once a reply has waited so long for the thread.
-const STALL_MS: i64 = 100;
+pub const STALL_MS: i64 = 100;
+/// After a write of this length, the disk does not count as quick for so long. Each such write of a worker would delay reads too.
+const SLUGGISH: Duration = Duration::from_millis(20);
+const SLUGGISH_FOR_MS: i64 = 5000;
 /// For so long after a write that has waited for an fsync, replies do not wait for writes during an fsync. Redis and Valkey never let them.
 const POSTPONING_MS: i64 = 60_000;
 
@@ -35,6 +41,7 @@ pub struct Lending {
     is_stalled: AtomicBool,
     /// By [`uptime_ms`].
     postpones_until: AtomicI64,
+    sluggish_until: AtomicI64,
 }
 
 #[derive(Default)]
@@ -51,7 +58,7 @@ impl Lending {
         // A replica has acknowledged none of these writes.
         if copies.relied_on >= goal || !journal.records_effects() || self.is_postponing(server) {
             note_secured(server, goal);
-        } else if (copies.may_hand_over || !self.write_borrowed(server, goal))
+        } else if (copies.must_stay_free || !self.write_borrowed(server, goal))
             && !self.is_awaited.swap(true, Ordering::SeqCst)
         {
             let _ = self.awaited_since.compare_exchange(
@@ -70,6 +77,18 @@ impl Lending {
     #[inline]
     pub fn is_stalled(&self) -> bool {
         self.is_stalled.load(Ordering::Relaxed)
+    }
+
+    /// Whether a write is likely to return at once.
+    #[inline]
+    pub fn is_quick(&self) -> bool {
+        let until = self.sluggish_until.load(Ordering::Relaxed);
+        !self.is_stalled() && (until == 0 || uptime_ms().0 >= until)
+    }
+
+    /// A worker's own write has lasted for [`STALL_MS`].
+    pub fn note_stall(&self) {
+        self.is_stalled.store(true, Ordering::Relaxed);
     }
 
     /// Looks whether a stall has begun. Returns whether the disk stalls.
@@ -108,7 +127,11 @@ impl Lending {
         let (begun, before, is_syncing) = (Instant::now(), log.position, log.is_syncing());
         log.drain(server, config, None)?;
         log.set.flush()?;
-        let is_slow = begun.elapsed() >= STALL;
+        let took = begun.elapsed();
+        let is_slow = took >= STALL;
+        if took >= SLUGGISH {
+            self.sluggish_until.store(uptime_ms().0 + SLUGGISH_FOR_MS, Ordering::Relaxed);
+        }
         if is_slow && is_syncing {
             self.postpones_until.store(uptime_ms().0 + POSTPONING_MS, Ordering::Relaxed);
         }
@@ -149,8 +172,8 @@ impl Lending {
 pub struct Copies {
     /// How far the socket of a replica that stands in for a stalled disk has taken the journal.
     pub relied_on: Offset,
-    /// A replica would take over if the disk hung. The worker must then stay free for the handover.
-    pub may_hand_over: bool,
+    /// A replica would take over if the disk hung, and the handover needs the calling thread.
+    pub must_stay_free: bool,
 }
 
 fn note_secured(server: &dyn DurabilityHost, offset: Offset) {

@@ -48,6 +48,9 @@ pub trait ReplicationHost: DurabilityHost {
     /// This replica has applied more of its primary's stream.
     fn note_applied(&self);
 
+    /// Makes the replicas of a cluster node apply their stream at once.
+    fn wake_replicas(&self);
+
     /// The link to the primary broke or was established.
     fn link_changed(&self);
 

@@ -3,6 +3,7 @@
 //!
 //! The part that a server plays changes in the exclusive section only. The locks here are leaves.
 
+pub mod batching;
 pub mod drops;
 pub mod failover;
 pub mod failover_state;
@@ -127,6 +128,8 @@ pub struct Replication {
     pub failover: Failover,
     /// The orders and the acknowledgements of no-loss mode.
     pub no_loss: no_loss::NoLoss,
+    /// Whether this replica may apply its stream in batches.
+    pub batching: batching::Batching,
     /// Counters for INFO.
     pub counts: Counts,
     restrictions: Restrictions,
@@ -175,6 +178,7 @@ impl Replication {
             waits: Waits::default(),
             failover: Failover::default(),
             no_loss: no_loss::NoLoss::default(),
+            batching: batching::Batching::default(),
             counts: Counts::default(),
             restrictions,
             heard: AtomicI64::new(0),

@@ -26,6 +26,7 @@ use larder_protocol::request::RequestParser;
 use larder_store::DbIndex;
 use parking_lot::MutexGuard;
 
+use super::batching::{self, Rhythm};
 use super::host::ReplicationHost;
 use super::primary::{Intake, LinkState, Primary};
 use super::{State, failover, roles};
@@ -257,6 +258,7 @@ struct Wire {
     /// The primary's replies wait for this replica's acknowledgements.
     is_awaited: bool,
     deferred: Option<DeferredAck>,
+    rhythm: Rhythm,
 }
 
 impl<'s, 'a> Call<'s, 'a> {
@@ -292,6 +294,7 @@ impl<'s, 'a> Call<'s, 'a> {
             Err(end) => return end,
         };
         let Err(end) = self.live(&mut wire);
+        self.server.replication().batching.begin_wait(&wire.peer, false);
         let is_broken = matches!(
             end,
             End::Io(_) | End::Closed | End::Futile(_) | End::Link(LinkError::Timeout(_))
@@ -431,7 +434,15 @@ impl<'s, 'a> Call<'s, 'a> {
         let is_awaited = credentials.is_some();
         let buffer =
             vec![0; if server.node().stage_threads() > 1 { READ_BYTES } else { READ_BYTES / 4 }];
-        let mut wire = Wire { link, peer, buffer, counts_synced, is_awaited, deferred: None };
+        let mut wire = Wire {
+            link,
+            peer,
+            buffer,
+            counts_synced,
+            is_awaited,
+            deferred: None,
+            rhythm: Rhythm::default(),
+        };
         wire.link.connected(uptime_ms());
         Ok(wire)
     }
@@ -475,6 +486,7 @@ impl<'s, 'a> Call<'s, 'a> {
         }
         match self.read(wire)? {
             ReadOutcome::Bytes(_) => {
+                wire.rhythm.note_data();
                 if wire.deferred.as_mut().is_some_and(|ack| ack.is_due_after_data(Instant::now())) {
                     self.send_deferred(wire)?;
                 }
@@ -483,7 +495,10 @@ impl<'s, 'a> Call<'s, 'a> {
                 if wire.deferred.as_mut().is_some_and(|ack| ack.is_due_when_empty(Instant::now())) {
                     self.send_deferred(wire)?;
                 }
-                let at_most = if wire.counts_synced && wire.link.awaits_disk() {
+                let is_dense = wire.rhythm.is_dense(Instant::now()) && adds && !wire.is_awaited;
+                let at_most = if server.replication().batching.begin_wait(&wire.peer, is_dense) {
+                    batching::PERIOD
+                } else if wire.counts_synced && wire.link.awaits_disk() {
                     SYNC_LOOK
                 } else if !wire.is_awaited
                     && let Some(ack) = &mut wire.deferred
@@ -604,6 +619,7 @@ impl<'s, 'a> Call<'s, 'a> {
             state.down_since = None;
             state.has_linked = true;
         }
+        self.server.replication().batching.note_request();
         self.server.link_changed();
         self.server.replication().refresh(&self.server.node().config());
     }
@@ -633,6 +649,7 @@ impl<'s, 'a> Call<'s, 'a> {
             server.durability().durable(),
         );
         if asked {
+            server.replication().batching.note_request();
             wire.link.acknowledge(uptime_ms());
         }
         result

@@ -31,6 +31,9 @@ impl Waits {
         {
             let end = server.engine().journal.append_stream_only(GETACK);
             self.asked.store(end.0, Ordering::Release);
+            if server.replication().batching.begin_request() {
+                server.wake_replicas();
+            }
         }
     }
 

@@ -175,6 +175,10 @@ impl ReplicationHost for Server {
         self.cluster.note_applied(self.node.engine.journal.end().0);
     }
 
+    fn wake_replicas(&self) {
+        self.cluster.send(crate::cluster::Request::WakeReplicas);
+    }
+
     fn link_changed(&self) {
         reporting::replication_changed(self);
     }

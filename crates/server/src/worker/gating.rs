@@ -339,6 +339,7 @@ mod tests {
     use crate::durability::gate::{Promise, Watermark};
     use crate::node::listening::BoundListeners;
     use crate::node::worker_messages::WorkerHandle;
+    use crate::worker::own_appends::Bench;
 
     /// Runs a test beside a worker whose replies wait for a watermark that only the test moves.
     fn beside_worker(test: impl FnOnce(&Server, &dyn Fn(&str) -> UnixStream)) {
@@ -353,7 +354,9 @@ mod tests {
         server.durability.gate.promise(Watermark::Replicas, Promise::All);
         let server = Arc::new(server);
         let own = Arc::clone(&server);
-        let worker = std::thread::spawn(move || Worker::new(own, 0, reactor, 1).run());
+        let worker = std::thread::spawn(move || {
+            Box::new(Worker::new(own, 0, reactor, 1)).run(&Bench::default())
+        });
         test(&server, &|line| {
             let mut stream = UnixStream::connect(folder.path("socket")).unwrap();
             stream.set_read_timeout(Some(PATIENCE)).unwrap();

@@ -88,12 +88,23 @@ impl Worker {
 
     /// Writes the replicas and the AOF, and then every connection that has something to send, once.
     pub(super) fn flush(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
+        if self.begin_flush(state) {
+            self.server.secure_journal();
+        }
+        self.end_flush(state);
+    }
+
+    /// Writes the connections that depend on no new write. Returns true if the journal must be secured before the others.
+    #[inline]
+    pub(super) fn begin_flush(&mut self, state: &mut MutexGuard<'_, WorkerState>) -> bool {
         restart::notice_write(&*self.server, state);
         // A write without a reply, such as an expiry, must reach the replicas too.
         let has_written = self.server.node.engine.journal.take_appended();
-        if self.queues.independent.is_empty() || !self.flush_independent(state) || has_written {
-            self.server.secure_journal();
-        }
+        self.queues.independent.is_empty() || !self.flush_independent(state) || has_written
+    }
+
+    #[inline]
+    pub(super) fn end_flush(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         let mut dirty = std::mem::take(&mut self.queues.dirty);
         self.write_each(state, &dirty);
         dirty.clear();

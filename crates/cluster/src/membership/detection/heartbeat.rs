@@ -107,6 +107,13 @@ impl Core {
         self.broadcast(&to, &body);
     }
 
+    pub(in crate::membership) fn wake_replicas(&mut self) {
+        let body = self.heartbeat(Kind::Pong, None);
+        let replicas = self.members.replicas_of(self.members.me.key);
+        let to: Vec<NodeKey> = replicas.map(|node| node.key).collect();
+        self.broadcast(&to, &body);
+    }
+
     /// A heartbeat for `to`, or for everybody.
     pub(in crate::membership) fn heartbeat(&mut self, kind: Kind, to: Option<NodeKey>) -> Body {
         let is_new = kind == Kind::Meet && self.is_returning();
