@@ -67,6 +67,7 @@ struct File {
     allow_open_access: Option<Consent>,
     allow_crossslot: Option<Consent>,
     allow_small_replica: Option<Consent>,
+    close_holders: Option<Consent>,
     #[serde(default)]
     remove_key_groups: Vec<String>,
     /// The chart of 0.7 writes this field, and may run a later image.
@@ -229,6 +230,7 @@ impl File {
             (Harm::OpenAccess, self.allow_open_access),
             (Harm::CrossSlot, self.allow_crossslot),
             (Harm::SmallReplica, self.allow_small_replica),
+            (Harm::CutOff, self.close_holders),
         ];
         let subjects = |(harm, consent): (Harm, Option<Consent>)| match consent? {
             Consent::Named(subjects) => Some((harm, subjects)),

@@ -22,6 +22,8 @@ pub enum Harm {
     CrossSlot,
     /// A replica runs out of memory.
     SmallReplica,
+    /// Clients hold a password that is retired.
+    CutOff,
 }
 
 impl Harm {
@@ -34,6 +36,7 @@ impl Harm {
             Harm::OpenAccess => ("--allow-open-access", "allowOpenAccess"),
             Harm::CrossSlot => ("--allow-crossslot", "allowCrossslot"),
             Harm::SmallReplica => ("--allow-small-replica", "allowSmallReplica"),
+            Harm::CutOff => ("--close-holders", "closeHolders"),
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use larder_base::address::Address;
 
 use super::failure::Failure;
-use super::session::Session;
+use super::session::{Session, Task};
 use crate::info::Info;
 use crate::replies;
 
@@ -61,21 +61,27 @@ pub(super) fn stranded_proxies(session: &mut Session) -> Result<Option<String>, 
     }
 }
 
-/// Returns a sentence about the clients that use another password of this user. It waits until earlier logins have proved to be the
-/// last ones.
+/// The request for the clients of a user that hold none of the `kept` passwords.
+fn holders_request<'w>(user: &'w str, kept: &'w [String]) -> Vec<&'w str> {
+    let passwords = kept.iter().flat_map(|password| ["AND", password]).skip(1);
+    ["CLIENT", "HOLDERS", user].into_iter().chain(passwords).collect()
+}
+
+/// Returns a sentence about the clients that use another password of this user than the `kept` ones. It waits until earlier logins
+/// have proved to be the last ones.
 pub(super) fn holders(
     session: &mut Session,
     user: &str,
-    password: &str,
+    kept: &[String],
 ) -> Result<Option<String>, Failure> {
     // A proxy that cannot dial keeps its last password, and is listed if that matters.
     stranded_proxies(session)?;
+    let request = holders_request(user, kept);
     let (nodes, begun) = (nodes_with(session, "proxy_trunks", 0), Instant::now());
     loop {
         let waited = i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX);
         let mut ages = BTreeMap::new();
-        for reply in session.pool.each(&nodes, |it| it.call(&["CLIENT", "HOLDERS", user, password]))
-        {
+        for reply in session.pool.each(&nodes, |it| it.call(&request)) {
             for [holder, age] in replies::items(&reply?).as_chunks().0 {
                 let (age, known) =
                     (age.as_integer().unwrap_or(-1), ages.entry(replies::lossy(holder)));
@@ -97,17 +103,16 @@ pub(super) fn holders(
     }
 }
 
-/// Closes the connections that have logged in with another password of this user.
-pub(super) fn close_holders(
-    session: &mut Session,
-    user: &str,
-    password: &str,
-) -> Result<(), Failure> {
-    let nodes = nodes_with(session, "proxy_trunks", 0);
-    for reply in
-        session.pool.each(&nodes, |it| it.call(&["CLIENT", "HOLDERS", user, password, "KILL"]))
-    {
-        reply?;
-    }
-    Ok(())
+/// The step that closes the connections which have logged in with another password of this user.
+pub(super) fn close_holders(user: &str, kept: Vec<String>) -> Task<'static> {
+    let text = format!("Close the connections that have used an old password of user {user}");
+    let user = user.to_owned();
+    Task::new(text, move |session| {
+        let nodes = nodes_with(session, "proxy_trunks", 0);
+        let request = [holders_request(&user, &kept), vec!["KILL"]].concat();
+        for reply in session.pool.each(&nodes, |it| it.call(&request)) {
+            reply?;
+        }
+        Ok(())
+    })
 }

@@ -12,7 +12,9 @@ use larder_remote::Cause;
 
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
-use super::{conditions, dead_links, key_moves, resizing, room, slot_moves, small_replicas};
+use super::{
+    conditions, cut_off, dead_links, key_moves, resizing, room, slot_moves, small_replicas,
+};
 use crate::info::Info;
 use crate::plan::{Draft, FailoverMode, Step, close_open_slots};
 use crate::survey::Survey;
@@ -142,6 +144,13 @@ pub(super) fn execute_resize(
     plan: &Plan<'_>,
     marks: bool,
 ) -> Result<Outcome, Failure> {
+    // A node that is down has no connection to lose, so its replacement is never held up.
+    let ends_connections = session.leaving.iter().any(|id| session.survey().info(*id).is_some());
+    if ends_connections && let Some(problem) = cut_off::stranded_proxies(session)? {
+        return Err(Failure::new(problem).advise(
+            "Their logs say why. Give them the present folder `proxy` of the profile, or stop them.",
+        ));
+    }
     session.must_mark_resize = marks;
     let outcome = execute_and_settle(session, plan);
     session.must_mark_resize = false;

@@ -67,6 +67,9 @@ pub struct Arguments {
     /// Accept a new replica that is too small for its primary's maxmemory
     #[arg(long)]
     allow_small_replica: bool,
+    /// Retire a password although clients use it, and close their connections
+    #[arg(long)]
+    close_holders: bool,
     /// Replace the outdated pods of the file's statefulSet, one at a time
     #[arg(long, requires_all = ["watch", "file"])]
     restart_pods: bool,
@@ -130,7 +133,8 @@ impl Arguments {
             .with(Harm::Eviction, self.allow_eviction)
             .with(Harm::OpenAccess, self.allow_open_access)
             .with(Harm::CrossSlot, self.allow_crossslot)
-            .with(Harm::SmallReplica, self.allow_small_replica);
+            .with(Harm::SmallReplica, self.allow_small_replica)
+            .with(Harm::CutOff, self.close_holders);
         // The file of a profile may also be named with --file.
         let folder = self
             .file

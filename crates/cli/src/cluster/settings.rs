@@ -91,6 +91,9 @@ pub struct Terms {
     /// Accept that a user loses its password, or that an option no longer keeps strangers out
     #[arg(long)]
     allow_open_access: bool,
+    /// Retire a password although clients use it, and close their connections
+    #[arg(long)]
+    close_holders: bool,
 }
 
 #[derive(Args)]
@@ -267,7 +270,8 @@ impl Terms {
             session.options.consents = Consents::default()
                 .with(Harm::Eviction, self.allow_eviction)
                 .with(Harm::Loss, self.accept_loss)
-                .with(Harm::OpenAccess, self.allow_open_access);
+                .with(Harm::OpenAccess, self.allow_open_access)
+                .with(Harm::CutOff, self.close_holders);
             command(session)
         })
     }

@@ -14,6 +14,7 @@ mod listing;
 mod min_replicas;
 mod origins;
 mod preconditions;
+mod retired;
 mod rotation;
 mod safeguards;
 pub(super) mod secret;
@@ -105,6 +106,7 @@ fn plan_batch(
     .map_err(|failure| change::without_secrets(failure, changes))?;
     // No consent helps against the refusals above, so they come first.
     plan.warnings.extend(side_effects::check(session, changes)?);
+    retired::guard(session, &mut plan, changes)?;
     Ok(plan)
 }
 

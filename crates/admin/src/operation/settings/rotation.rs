@@ -101,7 +101,7 @@ pub fn rotate_password(session: &mut Session, rotation: Rotation<'_>) -> Result<
     let is_for_clients = nodes.replicating.is_empty() && user != own;
     if is_for_clients
         && !(keeps_old || rotation.closes_holders)
-        && let Some(problem) = cut_off::holders(session, user, rotation.password)?
+        && let Some(problem) = cut_off::holders(session, user, &[rotation.password.to_owned()])?
     {
         let first = match rotation.is_second_run {
             true => "Give them the new password, restart them, and run the command again.",
@@ -132,10 +132,7 @@ pub fn rotate_password(session: &mut Session, rotation: Rotation<'_>) -> Result<
         }
     }
     if rotation.closes_holders {
-        plan.tasks.push(Task::new(
-            "Close the connections that have used an old password",
-            move |session| cut_off::close_holders(session, user, rotation.password),
-        ));
+        plan.tasks.push(cut_off::close_holders(user, vec![rotation.password.to_owned()]));
     }
     session.execute(&plan)
 }

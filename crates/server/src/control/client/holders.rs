@@ -19,8 +19,8 @@ pub(super) const HOLDERS: Command = Command {
     arity: -4,
     since: "0.9.0",
     complexity: "O(N) where N is the number of connections",
-    summary: "Lists or closes the clients that have logged in as a user with any other password than this one.",
-    usage: "username password [KILL]",
+    summary: "Lists or closes the clients that have logged in as a user with any other password than these.",
+    usage: "username password [AND password ...] [KILL]",
     ..ADMIN.with(Rules::LOCAL.secrets(Secrets::From(3)).stands_for(&["client|kill"]))
 };
 
@@ -40,15 +40,19 @@ pub(super) fn redial(call: &mut Call<'_, '_, '_>) {
 /// The reply maps each address or proxy to the milliseconds since its last such login, or to -1 while a connection holds one.
 pub(super) fn holders(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let (server, name) = (call.runner.server, args.at(2));
-    let kept = Digest::of(args.at(3)).mark(name);
-    let is_other = |mark: Option<PasswordMark>| mark.is_some_and(|it| it != kept);
+    let (mut kept, mut next) = (vec![Digest::of(args.at(3)).mark(name)], 4);
+    while next + 1 < args.len() && args.is(next, "AND") {
+        kept.push(Digest::of(args.at(next + 1)).mark(name));
+        next += 2;
+    }
+    let is_other = |mark: Option<PasswordMark>| mark.is_some_and(|it| !kept.contains(&it));
     // A lane outlasts a new login as the same user, and ends with its client. So only that client's own session counts.
     let holds = |client: ClientView<'_>| {
         let session = client.session;
         !session.is_lane && session.username() == name && is_other(session.login.password)
     };
-    if args.len() > 4 {
-        if args.len() > 5 || !args.is(4, "KILL") {
+    if args.len() > next {
+        if args.len() > next + 1 || !args.is(next, "KILL") {
             return Err(CommandError::SYNTAX);
         }
         let killed = listing::end_others(call, holds);
@@ -58,7 +62,7 @@ pub(super) fn holders(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(),
     let users = server.users.all();
     let passwords = users.find(name).map_or(&[][..], |user| user.passwords());
     let others: Vec<_> =
-        passwords.iter().map(|it| it.mark(name)).filter(|it| *it != kept).collect();
+        passwords.iter().map(|it| it.mark(name)).filter(|it| !kept.contains(it)).collect();
     let recent = server.users.logins.with(&others, call.runner.now);
     let mut found: BTreeMap<String, i64> =
         recent.into_iter().map(|(host, age)| (host_text(host), age.max(0))).collect();
