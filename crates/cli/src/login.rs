@@ -112,6 +112,11 @@ impl Login {
         Login { login_url, ..self.clone() }
     }
 
+    /// These options with a password from elsewhere, if there is one.
+    pub fn with_password(self, password: Option<String>) -> Login {
+        Login { pass: password.or(self.pass), ..self }
+    }
+
     /// Finds the password, reads the certificates, and hides the secrets from `ps`. Options override a URL, a URL overrides
     /// a profile, and a profile overrides the environment.
     ///

@@ -3,6 +3,7 @@
 mod authorities;
 mod crew;
 mod dialing;
+pub mod embedded;
 mod entrances;
 mod event_loop;
 mod known_nodes;
@@ -14,6 +15,7 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use larder_http::probes::{self, Subject};
@@ -35,6 +37,7 @@ use crate::login::Login;
 
 /// The file of a proxy's folder that has the URLs of the nodes, with the proxy's login.
 pub const NODES_FILE: &str = "nodes";
+const MAXMEMORY_MB: u32 = 256;
 const DESCRIPTORS_WANTED: u64 = 1 << 18;
 /// So many descriptors are kept for trunks, dials and files, but no more than half of all.
 const DESCRIPTORS_KEPT: u64 = 256;
@@ -63,11 +66,14 @@ pub struct Arguments {
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
     threads: u8,
     /// The megabytes of replies that clients may leave unread in all, before the slowest is closed
-    #[arg(long, value_name = "MB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(16..))]
+    #[arg(long, value_name = "MB", default_value_t = MAXMEMORY_MB, value_parser = clap::value_parser!(u32).range(16..))]
     maxmemory: u32,
     /// The folder in which the proxy remembers the nodes and their CAs [default: STATE_DIRECTORY, or ~/.local/state/larder]
     #[arg(long, value_name = "FOLDER")]
     dir: Option<PathBuf>,
+    /// A file with the password. It is read for each dial, so a rotation needs no restart
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["pass", "askpass"])]
+    pass_file: Option<PathBuf>,
     #[command(flatten)]
     login: Login,
 }
@@ -76,7 +82,8 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> Result<(), String> {
     let cannot_start = |error: io::Error| format!("Can't start: {error}");
     let (places, state) = (&arguments.places, StateFolder::new(arguments.dir.as_deref()));
-    let source = Source::of(&arguments.nodes, &arguments.login, &state)?;
+    let source =
+        Source::of(&arguments.nodes, &arguments.login, arguments.pass_file.clone(), &state)?;
     let (seeds, tls) = (source.seeds()?, places.tls()?);
     let succession = state.file(places.identity().as_bytes(), "sock");
     let asked = arguments.take_over.then(|| Predecessor::ask(&succession)).transpose();
@@ -84,52 +91,77 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
         asked.map_err(|error| format!("Can't take over at {}: {error}.", succession.display()))?;
     let (predecessor, inherited) = asked.flatten().unzip();
     let entrances = Arc::new(places.listen(inherited.unwrap_or_default())?);
-    let reactors = (0..arguments.threads).map(|_| Reactor::new());
-    let reactors = reactors.collect::<io::Result<Vec<_>>>().map_err(cannot_start)?;
-    let crew = Arc::new(crew_of(&reactors, tls).map_err(cannot_start)?);
     let signals = Signals::watch().map_err(cannot_start)?;
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let name = arguments.name.clone().unwrap_or_else(|| format!("{host}/{}", places.port));
-    let known = KnownNodes::new(&state, &seeds);
     let settings = Settings {
         seeds,
         zone: arguments.zone.clone().unwrap_or_default(),
         memory_max: ((arguments.maxmemory as usize) << 20) / usize::from(arguments.threads),
     };
-    let (dialer, members) = (Arc::new(Dialer::new(source, name)), known.read());
-    let mut known = Some(known);
-    let begin = |(number, reactor)| {
-        let parts = (Arc::clone(&entrances), Arc::clone(&dialer), known.take());
-        EventLoop::new(
-            (Arc::clone(&crew), number, reactor),
-            settings.clone(),
-            members.clone(),
-            parts,
-        )
-    };
-    let loops = reactors.into_iter().enumerate().map(begin);
-    let loops = loops.collect::<io::Result<Vec<_>>>().map_err(cannot_start)?;
     log::start_writer().map_err(cannot_start)?;
+    let parts = Parts { settings, dialer: Dialer::new(source, name), tls, state };
+    let mut loops = Loops::start(parts, &entrances, arguments.threads).map_err(cannot_start)?;
     for entrance in entrances.iter() {
         if entrance.purpose == Purpose::Http {
             let socket = entrance.listener.as_fd().try_clone_to_owned().map_err(cannot_start)?;
-            probes::start(socket.into(), Arc::clone(&crew) as _).map_err(cannot_start)?;
+            probes::start(socket.into(), Arc::clone(&loops.crew) as _).map_err(cannot_start)?;
         }
         log::notice(&entrance.describe());
     }
     // The last event loop to begin its drain closes the ports.
     let entrances = Arc::downgrade(&{ entrances });
-    let result = std::thread::scope(|scope| {
-        let threads: Vec<_> = loops.into_iter().map(|it| scope.spawn(|| it.run())).collect();
-        let result = oversee(&crew, &signals, predecessor, (&succession, entrances));
-        crew.is_ending.store(true, Ordering::Relaxed);
-        let join = |it: std::thread::ScopedJoinHandle<'_, _>| {
-            it.join().map_err(|_| "An event loop has failed.")?
-        };
-        threads.into_iter().try_for_each(join).and(result)
-    });
+    let result = oversee(&loops.crew, &signals, predecessor, (&succession, entrances));
+    let result = loops.end().and(result);
     log::flush();
     result
+}
+
+/// What the event loops of a proxy are made of.
+struct Parts {
+    settings: Settings,
+    dialer: Dialer,
+    tls: Option<ClientTls>,
+    state: StateFolder,
+}
+
+/// The running event loops of a proxy. They drain and end when this is dropped.
+pub struct Loops {
+    crew: Arc<Crew>,
+    threads: Vec<JoinHandle<Result<(), String>>>,
+}
+
+impl Loops {
+    fn start(parts: Parts, entrances: &Arc<Vec<Entrance>>, count: u8) -> io::Result<Loops> {
+        let reactors = (0..count).map(|_| Reactor::new()).collect::<io::Result<Vec<_>>>()?;
+        let crew = Arc::new(crew_of(&reactors, parts.tls)?);
+        let known = KnownNodes::new(&parts.state, &parts.settings.seeds);
+        let (dialer, members) = (Arc::new(parts.dialer), known.read());
+        let mut known = Some(known);
+        let mut loops = Loops { crew, threads: Vec::new() };
+        for (number, reactor) in reactors.into_iter().enumerate() {
+            let event_loop = EventLoop::new(
+                (Arc::clone(&loops.crew), number, reactor),
+                parts.settings.clone(),
+                members.clone(),
+                (Arc::clone(entrances), Arc::clone(&dialer), known.take()),
+            )?;
+            loops.threads.push(std::thread::Builder::new().spawn(|| event_loop.run())?);
+        }
+        Ok(loops)
+    }
+
+    fn end(&mut self) -> Result<(), String> {
+        self.crew.is_ending.store(true, Ordering::Relaxed);
+        let join = |it: JoinHandle<_>| it.join().map_err(|_| "An event loop has failed.")?;
+        self.threads.drain(..).map(join).fold(Ok(()), Result::and)
+    }
+}
+
+impl Drop for Loops {
+    fn drop(&mut self) {
+        self.end().unwrap_or_else(|reason| log::warning(&reason));
+    }
 }
 
 fn crew_of(reactors: &[Reactor], tls: Option<ClientTls>) -> io::Result<Crew> {
@@ -181,6 +213,7 @@ fn oversee(
                 return Err("This proxy reaches no node, so the running one stays.".to_owned());
             }
         }
+        Supervisor::find(Supervision::Auto).succeed();
         predecessor.dismiss();
         entrances
             .upgrade()

@@ -1,5 +1,5 @@
 //! `larder up`: a whole cluster on this machine, started by one command. Each node is a server process of its own in a folder of its
-//! own; this process starts them, restarts those that exit, and stops them. It never connects to them as a client, so no server
+//! own; this process starts them, restarts those that exit, and stops them. Only its proxy connects to them as a client, so no server
 //! option can lock it out: nodes report over a private socket and are stopped by a signal.
 
 mod arguments;
@@ -9,11 +9,13 @@ mod contents;
 mod extra_ports;
 mod folder;
 mod layout;
+mod login;
 mod members;
 mod memory;
 mod network;
 mod options;
 mod process;
+mod proxy;
 mod record;
 mod regions;
 mod restarts;
@@ -160,7 +162,8 @@ fn serve(
         watch::show(nodes, options);
         say(&memory::describe(nodes.iter()));
         let entry = first_member(nodes);
-        let extra = describe_ports(layout, options, entry);
+        let (_proxy, about_proxy) = proxy::start(nodes, options);
+        let extra = describe_ports(layout, options, entry, &about_proxy);
         let place = if wanted.detach { "" } else { " in another terminal" };
         let stop = background::how_to_stop(&wanted.folder, wanted.detach);
         if serves {
@@ -193,8 +196,10 @@ fn first_member(nodes: &[Process]) -> u16 {
 }
 
 /// The further ports of the node `entry`, and what differs there from a single server.
-fn describe_ports(layout: &Layout, options: &Options, entry: u16) -> String {
-    let (config, mut text) = (&options.config, options.network.announce_extra_ports(entry));
+fn describe_ports(layout: &Layout, options: &Options, entry: u16, about_proxy: &str) -> String {
+    let lines = options.network.announce_extra_ports(entry) + about_proxy;
+    let (config, mut text) =
+        (&options.config, if lines.is_empty() { lines } else { format!("\n{lines}") });
     if layout.shards > 1 && (config.forward_port != 0 || config.forward_tls_port != 0) {
         let fate = if config.forward_split_transactions { "are not atomic" } else { "are refused" };
         let cure = match layout.unsharded {

@@ -30,7 +30,14 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Where the first addresses and the login come from. Files are read for each dial, so a new password or CA needs no restart.
 pub enum Source {
     Folder(PathBuf, StateFolder),
-    Named { seeds: Vec<Address>, access: Access, login: Box<Login> },
+    Named {
+        seeds: Vec<Address>,
+        access: Access,
+        login: Box<Login>,
+        pass_file: Option<PathBuf>,
+    },
+    /// The login of the nodes that `larder up` runs.
+    Launcher(Box<dyn Fn() -> Result<Access, String> + Send + Sync>),
 }
 
 /// A connection that a node has accepted as a trunk.
@@ -50,11 +57,16 @@ pub struct Dialer {
 }
 
 impl Source {
-    pub fn of(words: &[String], login: &Login, state: &StateFolder) -> Result<Source, String> {
+    pub fn of(
+        words: &[String],
+        login: &Login,
+        pass_file: Option<PathBuf>,
+        state: &StateFolder,
+    ) -> Result<Source, String> {
         if let [word] = words
             && Path::new(word).is_dir()
         {
-            return match login.is_given() {
+            return match login.is_given() || pass_file.is_some() {
                 true => {
                     Err(format!("{word} has the login and the CA, so leave out the login options."))
                 }
@@ -65,9 +77,10 @@ impl Source {
         let endpoints = parse(words.iter().map(String::as_str))?;
         let first = endpoints.iter().find(|it| it.has_credentials()).or(endpoints.first());
         let is_url = words.iter().any(|word| word.contains("://"));
-        let login = Box::new(login.with_url(first.filter(|_| is_url).cloned()));
+        let login = login.with_url(first.filter(|_| is_url).cloned());
+        let login = Box::new(login.with_password(read_password(pass_file.as_deref())?));
         let seeds = endpoints.into_iter().map(|it| it.address).collect();
-        Ok(Source::Named { seeds, access: login.access()?, login })
+        Ok(Source::Named { seeds, access: login.access()?, login, pass_file })
     }
 
     pub fn seeds(&self) -> Result<Vec<Address>, String> {
@@ -77,6 +90,7 @@ impl Source {
                 Ok(read(folder)?.into_iter().map(|it| it.address).collect())
             }
             Source::Named { seeds, .. } => Ok(seeds.clone()),
+            Source::Launcher(_) => Ok(Vec::new()),
         }
     }
 
@@ -88,9 +102,11 @@ impl Source {
     fn access(&self) -> Result<Access, String> {
         let folder = match self {
             Source::Folder(folder, _) => folder,
-            Source::Named { access, login, .. } => {
-                return Ok(Access { tls: login.read_tls()?, ..access.clone() });
+            Source::Named { access, login, pass_file, .. } => {
+                let password = read_password(pass_file.as_deref())?.or(access.password.clone());
+                return Ok(Access { user: access.user.clone(), password, tls: login.read_tls()? });
             }
+            Source::Launcher(access) => return access(),
         };
         let endpoints = read(folder)?;
         let first = endpoints
@@ -100,6 +116,14 @@ impl Source {
         let credentials = first.credentials(false);
         Ok(Access { user: credentials.user, password: credentials.password, tls })
     }
+}
+
+fn read_password(file: Option<&Path>) -> Result<Option<String>, String> {
+    let read = |path| {
+        let password = password_file::read(path)?.filter(|it| !it.is_empty());
+        password.ok_or_else(|| format!("--pass-file: {} is missing or empty.", path.display()))
+    };
+    file.map(read).transpose()
 }
 
 fn read(folder: &Path) -> Result<Vec<Endpoint>, String> {
@@ -189,7 +213,7 @@ impl Dialer {
             Source::Folder(..) if error.is_login() => {
                 "; copy the files of the profile's folder `proxy` over the old ones"
             }
-            Source::Folder(..) => "",
+            Source::Folder(..) | Source::Launcher(_) => "",
             Source::Named { .. } => login::hint(error, access),
         };
         let text = format!("{}{hint}.", error.cause.to_string().trim_end_matches('.'));

@@ -10,7 +10,7 @@ use larder_admin::Address;
 use larder_net::{KeyFile, Listener, Stream, TlsConfig, TlsFiles};
 use larder_server::system::log::warning;
 
-const BACKLOG: i32 = 4096;
+pub const BACKLOG: i32 = 4096;
 
 #[derive(clap::Args)]
 pub struct Places {
@@ -96,8 +96,7 @@ impl Places {
                 None => Ok(None),
             };
         };
-        let files = TlsFiles::new(KeyFile { certificate, key, pass: String::new() });
-        Ok(Some(ClientTls { state: Mutex::new((TlsConfig::read(&files)?, None)), files }))
+        ClientTls::read(TlsFiles::new(KeyFile { certificate, key, pass: String::new() })).map(Some)
     }
 
     pub fn listen(&self, mut inherited: Inherited) -> Result<Vec<Entrance>, String> {
@@ -162,6 +161,10 @@ fn listen_on_unix_socket(path: &Path, place: &str) -> Result<Listener, String> {
 }
 
 impl ClientTls {
+    pub fn read(files: TlsFiles) -> Result<ClientTls, String> {
+        Ok(ClientTls { state: Mutex::new((TlsConfig::read(&files)?, None)), files })
+    }
+
     pub fn current(&self) -> TlsConfig {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).0.clone()
     }

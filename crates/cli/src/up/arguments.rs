@@ -14,7 +14,10 @@ pub const DEFAULT_FOLDER: &str = "larder-cluster";
 #[command(override_usage = "larder up [CONFIG-FILE] [OPTIONS] [--SERVER-OPTION VALUE ...]")]
 #[command(
     after_help = "The file and all other options go to each node as `larder server` takes them. Ports count up from node \
-    to node,\nand each node gets a socket, a pid file and a cluster configuration file of its own."
+    to node,\nand each node gets a socket, a pid file and a cluster configuration file of its own.\n\n\
+    The first node takes these ports, and --port shifts them all: 7000 for cluster clients, 17000 for the bus, 6379\n\
+    for other clients, 5379 for reads, 26379 for Sentinel clients, 11211 for memcached's, and 8379 for the status page.\n\
+    The proxy takes 6378."
 )]
 pub struct Arguments {
     /// The number of shards [default: 1]
@@ -29,6 +32,9 @@ pub struct Arguments {
     /// The port of the first node [default: 7000]
     #[arg(long)]
     pub port: Option<u16>,
+    /// The port of the proxy; 0 = none [default: 6378]
+    #[arg(long, value_name = "PORT")]
+    pub proxy_port: Option<u16>,
     /// The folder that keeps the data for the next start
     #[arg(long = "dir", default_value = DEFAULT_FOLDER)]
     pub folder: PathBuf,

@@ -198,14 +198,13 @@ impl Network {
         self.extra.iter().find(|extra| extra.kind.option == option)?.open.get(&index).copied()
     }
 
-    /// A paragraph with a line for each kind of further port that is open on the node `first` or a later one; empty if there is none.
+    /// A line for each kind of further port that is open on the node `first` or a later one.
     pub fn announce_extra_ports(&self, first: u16) -> String {
         let line = |extra: &Extra| {
             let address = SocketAddr::new(self.host, *extra.open.range(first..).next()?.1);
             Some(format!("  {}\n", (extra.kind.announce)(address)))
         };
-        let lines: String = self.extra.iter().filter_map(line).collect();
-        if lines.is_empty() { lines } else { format!("\n{lines}") }
+        self.extra.iter().filter_map(line).collect()
     }
 }
 

@@ -17,11 +17,14 @@ use larder_server::system::arguments;
 use super::arguments::{Arguments, declared};
 use super::contents::Defaults;
 use super::extra_ports::EXTRA_PORTS;
+use super::login::NodeLogin;
 use super::members;
 use super::network::{Network, Ports};
 use crate::tls_init;
 
 pub const FIRST_PORT: u16 = 7000;
+/// Port 6379 stays a node's, because the proxy would triple the time of a single local request.
+const PROXY_PORT: u16 = 6378;
 
 /// The lowest layer. Many nodes share this machine, so each has one worker. Only folders whose file has no node timeout get this one.
 const BASE: &str =
@@ -39,6 +42,9 @@ pub struct Options {
     pub folder: PathBuf,
     /// Whether clients have to log in.
     pub needs_login: bool,
+    pub login: NodeLogin,
+    /// 0 stands for no proxy.
+    pub proxy_port: u16,
     /// Whether `larder up` provides the certificates.
     pub makes_certificates: bool,
     /// The zone of all nodes, if the user has set one.
@@ -80,9 +86,12 @@ impl Options {
             defaults.push(("tls-ca-cert-file", file("ca.crt")));
         }
         let first_port = if plain == 0 { tls } else { plain };
+        let shifted = |port: u16| {
+            let port = i32::from(port) + i32::from(first_port) - i32::from(FIRST_PORT);
+            u16::try_from(port).unwrap_or(0)
+        };
         for extra in EXTRA_PORTS.iter().filter(|extra| extra.is_on_by_default(plain == 0)) {
-            let shifted = i32::from(extra.default) + i32::from(first_port) - i32::from(FIRST_PORT);
-            defaults.push((extra.option, u16::try_from(shifted).unwrap_or(0).to_string()));
+            defaults.push((extra.option, shifted(extra.default).to_string()));
         }
         let first_node = folder.join(first_port.to_string());
         given.extend(words(&input_files(&config, &first_node, &folder)?));
@@ -105,6 +114,8 @@ impl Options {
             network,
             folder,
             needs_login,
+            login: NodeLogin::default(),
+            proxy_port: wanted.proxy_port.unwrap_or(shifted(PROXY_PORT)),
             makes_certificates,
             zone,
             of_folder,

@@ -17,6 +17,7 @@ use larder_server::startup::launcher::{self, Report};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::layout::Node;
+use super::login::NodeLogin;
 use super::members;
 use super::options::Options;
 use super::record::Claim;
@@ -42,6 +43,7 @@ pub struct Process {
     pub is_removed: bool,
     /// Whether it has last started without its cluster configuration.
     pub has_lost_files: bool,
+    login: NodeLogin,
     launch: Launch,
     child: Child,
     has_exited: bool,
@@ -87,6 +89,7 @@ impl Process {
             log: options.log(node.ports),
             is_removed,
             has_lost_files,
+            login: options.login.clone(),
             launch,
             child,
             has_exited: false,
@@ -126,9 +129,12 @@ impl Process {
         }
         while self.reports.read_line(&mut self.line).is_ok() && self.line.ends_with('\n') {
             let line = std::mem::take(&mut self.line);
-            match line.strip_prefix(launcher::MAXMEMORY) {
-                Some(bytes) => self.maxmemory = bytes.trim_end().parse().ok(),
-                None => self.report = Report::parse(&line),
+            if let Some(bytes) = line.strip_prefix(launcher::MAXMEMORY) {
+                self.maxmemory = bytes.trim_end().parse().ok();
+            } else if let Some(login) = line.strip_prefix(launcher::LOGIN) {
+                self.login.note(login);
+            } else {
+                self.report = Report::parse(&line);
             }
         }
         let status = self.child.try_wait().ok()??;

@@ -18,7 +18,7 @@ use super::layout::Layout;
 use super::options::Options;
 use super::process::{self, Process, say};
 use super::record::Claim;
-use super::{background, memory, watch};
+use super::{background, memory, proxy, watch};
 
 /// The distance between the ports of two regions.
 const PORT_DISTANCE: u16 = 100;
@@ -124,6 +124,7 @@ fn prepare(wanted: &Arguments, index: u16, first: Option<&Options>) -> Result<Re
             set("tls-ca-cert-file", config.tls_ca_cert_file.clone().unwrap_or_default());
         }
         own.port = Some(shifted(ports.plain));
+        own.proxy_port = Some(shifted(first.proxy_port));
     }
     let mut options = Options::new(&own)?;
     if own.new_shape().nodes() > PORT_DISTANCE {
@@ -206,14 +207,23 @@ fn serve(
     let [first, second, ..] = &*regions else { return Ok(()) };
     let supervisor = Supervisor::find(first.options.config.supervised);
     if !ended.load(Ordering::Acquire) {
+        let mut proxies = Vec::new();
         for Region { name, options, nodes, .. } in regions.iter() {
             say(&format!("{name}:"));
             watch::show(nodes, options);
+            let (proxy, about) = proxy::start(nodes, options);
+            about.lines().for_each(say);
+            proxies.push(proxy);
         }
         say(&memory::describe(regions.iter().flat_map(|region| &region.nodes)));
         say(&format!(
             "{}\n{}",
-            super::describe_ports(&first.layout, &first.options, super::first_member(&first.nodes)),
+            super::describe_ports(
+                &first.layout,
+                &first.options,
+                super::first_member(&first.nodes),
+                ""
+            ),
             if outages.is_empty() { advice(first, second, group)? } else { outages.clone() }
         ));
         say(&background::how_to_stop(&wanted.folder, wanted.detach));

@@ -48,11 +48,11 @@ fn both_ports_need_a_cluster() {
 #[test]
 #[ignore = "needs several servers"]
 fn up_opens_both_ports_with_tls_and_can_fail_over() {
-    let (folder, first) = (Folder::new("ports-up"), free_ports(12));
-    let [forward, reader, sentinel] = [3, 6, 9].map(|distance| first + distance);
+    let (folder, first) = (Folder::new("ports-up"), free_ports(13));
+    let [forward, reader, sentinel, proxy] = [3, 6, 9, 12].map(|distance| first + distance);
     let line = format!(
         "up --shards 1 --replicas 2 --tls --cluster-node-timeout 60000 --port {first} --forward-tls-port {forward} \
-         --reader-tls-port {reader} --sentinel-tls-port {sentinel}"
+         --reader-tls-port {reader} --sentinel-tls-port {sentinel} --proxy-port {proxy}"
     );
     let mut command = Command::new(PROGRAM);
     command.args(line.split(' ')).arg("--dir").arg(folder.path("up"));
@@ -74,4 +74,7 @@ fn up_opens_both_ports_with_tls_and_can_fail_over() {
     assert!(directory.ask("SENTINEL CKQUORUM mymaster").starts_with("OK 3 usable"));
     assert_eq!(replies(&mut connect(forward), "MSET a 1 b 2; WAIT 2 0"), "OK; 2");
     assert_eq!(replies(&mut connect(reader + 2), "MGET a b; DBSIZE"), "[1 2]; 2");
+    assert_eq!(connect(proxy).ask("GET a"), "1");
+    let stranger = connect_tls(proxy, &folder.0.join("up/tls"), "ca", None);
+    assert!(stranger.and_then(|mut it| it.try_ask("GET a")).is_err(), "it needs a certificate too");
 }

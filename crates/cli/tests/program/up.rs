@@ -440,3 +440,42 @@ fn a_node_that_keeps_dying_is_given_up_with_the_likely_cause() {
     assert!(output.contains("run out of memory. Lower --maxmemory"), "{output}");
     assert!(output.contains("after 5 deaths in a row, it stays down"), "{output}");
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn its_proxy_outlives_a_rotation_and_hides_a_crash_from_the_next_connection() {
+    let (folder, port) = (Folder::new("up-proxy"), free_ports(4));
+    let proxy = port + 3;
+    let up =
+        Up::start(&folder, &format!("--port {port} --proxy-port {proxy} --requirepass {SECRET}"));
+    assert!(up.output().contains(&format!("failovers: redis://127.0.0.1:{proxy}")));
+    assert!(Client::to(proxy).ask_error("GET key").starts_with("NOAUTH"));
+    let tool = |line: &str, password: &str| {
+        let mut command = Command::new(PROGRAM);
+        command.arg("cluster").args(line.split(' ')).env("LARDER_PASSWORD", password);
+        let output = command.current_dir(&folder.0).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+    };
+    tool("rotate-password --new-pass second --yes", SECRET);
+    tool("restart --dry-run", "second");
+    let connect = |port| {
+        let mut client = Client::to(port);
+        client.ask("AUTH second");
+        client
+    };
+    assert_eq!(connect(proxy).pipeline(["SET key value", "WAIT 2 0"])[1], 2);
+    let primary = connect(proxy).figure("process_id");
+    signal(primary.try_into().unwrap(), "-KILL").unwrap();
+    until("it has died", || in_log(&folder, "died (signal 9)"));
+    assert_eq!(connect(proxy).ask("GET key"), "value");
+    up.stop();
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn it_runs_without_a_proxy_whose_port_is_taken() {
+    let (folder, port) = (Folder::new("up-no-proxy"), free_ports(2));
+    let up = Up::start(&folder, &format!("--port {port} --proxy-port {port} {ONE_SHARD}"));
+    assert!(up.output().contains("No proxy runs. Can't listen on"), "{}", up.output());
+    up.stop();
+}

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use larder_cluster::routing::ClusterState;
 
+use crate::config::Config;
 use crate::replication::primary::LinkState;
 use crate::server::Server;
 use crate::system::threads;
@@ -18,6 +19,10 @@ pub const VARIABLE: &str = "LARDER_ENDS_WITH_PARENT";
 
 /// Begins the line with the node's `maxmemory`, which precedes each report.
 pub const MAXMEMORY: &str = "maxmemory,";
+
+/// Begins the line with the user and the password with which the node logs in to the others, in hexadecimal and with a comma
+/// between them. The proxy of `larder up` uses them too, and so outlives a rotation.
+pub const LOGIN: &str = "login,";
 
 /// The time between two checks for a change.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -95,6 +100,13 @@ impl Report {
     }
 }
 
+fn login(config: &Config) -> String {
+    let has_own = !config.primaryauth.is_empty();
+    let password = if has_own { &config.primaryauth } else { &config.requirepass };
+    let user = config.primaryuser.as_deref().filter(|_| has_own).unwrap_or_default();
+    format!("{},{}", hex::encode(user), hex::encode(password.reveal()))
+}
+
 /// Starts the thread that sends the reports, if they are wanted. The data must be loaded.
 ///
 /// # Errors
@@ -110,8 +122,9 @@ pub fn start_reports(server: &Arc<Server>) -> Result<(), String> {
         let mut sent = None;
         loop {
             let report = Report::of(&server);
-            let limit = server.node.config().maxmemory;
-            let lines = format!("{MAXMEMORY}{limit}\n{}", report.line());
+            let config = server.node.config();
+            let (limit, login) = (config.maxmemory, login(&config));
+            let lines = format!("{MAXMEMORY}{limit}\n{LOGIN}{login}\n{}", report.line());
             if sent.as_ref() != Some(&lines) && socket.write_all(lines.as_bytes()).is_err() {
                 // `larder up` has exited.
                 return;

@@ -46,6 +46,11 @@ impl Supervisor {
         self.tell("READY=1\nSTATUS=Ready to accept connections\n");
     }
 
+    /// Makes this process the service's main one, so that its predecessor may end.
+    pub fn succeed(self) {
+        self.tell(&format!("MAINPID={}\n", std::process::id()));
+    }
+
     /// Sets the line that `systemctl status` shows.
     pub fn show(self, status: &dyn std::fmt::Display) {
         self.tell(&format!("STATUS={status}\n"));

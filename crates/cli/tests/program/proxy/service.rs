@@ -47,6 +47,51 @@ fn a_password_is_not_retired_while_a_connection_holds_it() {
 
 #[test]
 #[ignore = "needs several servers"]
+fn declared_passwords_and_user_set_cut_no_client_off() {
+    let cluster = cluster(1);
+    cluster.expect("user set @0 shop on >first >second ~* +@all --yes", 0, &[]);
+    let [mut first, mut second] = ["first", "second"].map(|password| {
+        let mut client = cluster[0].connect();
+        client.ask(["AUTH", "shop", password]);
+        client
+    });
+    cluster.expect("user set @0 shop resetpass >third --yes", 1, &["127.0.0.1", "--close-holders"]);
+    let apply = |consent: &str| {
+        let nodes: Vec<String> = cluster.iter().map(Server::address).collect();
+        let user =
+            r#"{"rules": "on ~* +@all", "passwordFile": "new", "previousPasswordFile": "old"}"#;
+        let fields = format!(r#""shards": 1, "replicas": 2, "users": {{"shop": {user}}}{consent}"#);
+        cluster.folder.file("cluster.json", &format!(r#"{{"nodes": {nodes:?}, {fields}}}"#));
+        format!("apply --file {} --yes", cluster.folder.path("cluster.json").display())
+    };
+    cluster.folder.file("new", "third");
+    cluster.folder.file("old", "second");
+    cluster.expect(&apply(""), 1, &["could not connect again", r#"closeHolders to ["user=shop"]"#]);
+    cluster.expect(&apply(r#", "closeHolders": ["user=shop"]"#), 0, &[]);
+    assert!(first.is_closed());
+    assert_eq!(second.ask("ACL WHOAMI"), "shop");
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn no_node_is_removed_while_a_proxy_cannot_connect_again() {
+    let (cluster, port) = (cluster(2), free_ports(2));
+    cluster.expect("user set @0 proxy on >right +client|proxy --yes", 0, &[]);
+    let file = cluster.folder.path("password").display().to_string();
+    cluster.folder.file("password", "right\n");
+    let options = ["--user", "proxy", "--pass-file", &file];
+    let _proxy = proxy_with(&cluster[0].address(), &cluster.folder, port, &options);
+    until("it has all trunks", || cluster.iter().all(|it| it.figure("proxy_trunks") == 1));
+    let replica = (0..4).find(|node| !cluster.primaries().contains(node)).unwrap();
+    let remove = format!("remove @{} @{replica} --dry-run", cluster.primaries()[0]);
+    cluster.folder.file("password", "wrong\n");
+    cluster.expect(&remove, 1, &["cannot connect again", "app@"]);
+    cluster.folder.file("password", "right\n");
+    cluster.expect_soon(&remove, 0, &[]);
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn the_cluster_reports_a_proxy_that_cannot_connect_again_or_is_silent() {
     let cluster = cluster(1);
     cluster.expect("user set @0 proxy on >old +client|proxy --yes", 0, &[]);
