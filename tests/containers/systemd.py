@@ -1,6 +1,6 @@
 """Installs, upgrades and purges the Debian packages on machines with systemd, by the commands of docs/operate.
 
-Usage: systemd.py PACKAGES OLD_PROGRAM OLD_COMMIT [single | neighbour | cluster]...
+Usage: systemd.py PACKAGES OLD_PROGRAM OLD_COMMIT [single | neighbour | proxy | cluster]...
 """
 
 import os
@@ -155,6 +155,40 @@ def neighbour(site: Site) -> None:
     print("  an upgrade ends the attempts of an earlier release to get the port")
 
 
+def proxy(site: Site) -> None:
+    machine = new_machine(site, 7, "tools")
+    machine.run(f"{INSTALL} ./tools.deb; larder up --detach --proxy-port 0 --forward-port 0 --requirepass own")
+    tool, url = "LARDER_PASSWORD=own larder cluster", "redis://proxy:{}@127.0.0.1:7000"
+    machine.run(f"{tool} user set proxy on '>old' '+client|proxy' --yes")
+    machine.run(f"umask 077; mkdir folder; echo {url.format('old')} > folder/nodes; cp -rT folder /etc/larder-proxy")
+    options = f"--bind {machine.address} --allow-plain-text --unixsocket /run/larder-proxy/proxy.sock"
+    machine.run(f"echo 'PROXY_OPTIONS=\"{options}\"' > /etc/default/larder-proxy; systemctl enable --now larder-proxy")
+
+    def main_process() -> str:
+        return machine.run("systemctl show --property=MainPID --value larder-proxy")
+
+    def count() -> int:
+        return int(machine.run("LARDER_PASSWORD=own larder cli -s /run/larder-proxy/proxy.sock incr count"))
+
+    first, rotate = main_process(), f"{tool} rotate-password --for-user proxy --new-pass new --yes"
+    assert count() == 1
+    machine.run(f"{rotate} --keep-old; echo {url.format('new')} > folder/nodes; cp -rT folder /etc/larder-proxy; {rotate}")
+    machine.run(f"{tool} restart --dry-run")
+    assert main_process() == first and count() == 2
+    print("  the service takes a new password from a copy of the folder, without a restart")
+
+    with ThreadPoolExecutor() as pool:
+        upgrade = pool.submit(machine.run, f"{INSTALL} --reinstall ./tools.deb")
+        while not upgrade.done() or machine.run(f"ls -d /proc/{first} || true", check=False) == f"/proc/{first}":
+            assert all(accepts(machine.address, 6379) for _ in range(50))
+        upgrade.result()
+    assert main_process() not in (first, "0") and count() == 3
+    assert machine.run("systemctl show --property=NRestarts --value larder-proxy") == "0"
+    folder = machine.run("stat --format=%i /run/larder-proxy")
+    assert machine.run("systemctl restart larder-proxy; stat --format=%i /run/larder-proxy") == folder
+    print("  an upgrade of the package refuses no connection, and a restart keeps the socket's folder")
+
+
 class Writer(threading.Thread):
     """An application behind HAProxy that appends numbers to a list, and never repeats a request."""
 
@@ -284,7 +318,7 @@ def main(packages: str, old_program: str, old_commit: str, *names: str) -> None:
         for name, pattern in ("new", "larder_*.deb"), ("tools", "larder-tools_*.deb"):
             shutil.copy(next(Path(packages).glob(pattern)), site.folder / f"{name}.deb")
         try:
-            for scenario in single, neighbour, cluster:
+            for scenario in single, neighbour, proxy, cluster:
                 if not names or scenario.__name__ in names:
                     print(scenario.__name__)
                     scenario(site)

@@ -13,18 +13,17 @@ use crate::foreign::{root, run as run_program};
 /// The sample configuration, which the first installation of the service copies to /etc/larder.
 pub const SAMPLE: &str = "usr/share/larder/larder.conf";
 const NEEDRESTART: &str = "etc/needrestart/conf.d/larder.conf";
+const DEPENDS: [&str; 2] = ["adduser", "init-system-helpers"];
 const MAINTAINER: &str = "The Larder developers";
 
 struct Package {
     name: &'static str,
-    depends: &'static [&'static str],
     /// The end of its control file.
     fields: &'static str,
 }
 
 const SERVICE: Package = Package {
     name: "larder",
-    depends: &["adduser", "init-system-helpers"],
     fields: "Provides: larder-tools\nConflicts: larder-tools\nReplaces: larder-tools\nSuggests: redis-tools\n\
              Description: distributed cache that speaks Redis\n \
              A cache server for existing Redis clients, with persistence, replication and\n \
@@ -33,7 +32,6 @@ const SERVICE: Package = Package {
 
 const TOOLS: Package = Package {
     name: "larder-tools",
-    depends: &[],
     fields: "Conflicts: larder\nReplaces: larder\n\
              Description: tools for Larder, a distributed cache that speaks Redis\n \
              The program larder, to operate clusters, to import data, and to run the\n proxy beside applications. It starts no service by itself.\n",
@@ -45,10 +43,13 @@ pub fn build(program: &Program, target: &Path) -> Result<[String; 2]> {
     for name in ["larder.service", "larder-backup.service", "larder-backup.timer"] {
         put(&staged, &format!("usr/lib/systemd/system/{name}"), &fs::read(own.join(name))?, 0o644)?;
     }
-    for script in ["postinst", "prerm", "postrm"] {
-        let text = fs::read(own.join("debian").join(script))?;
-        put(&staged, &format!("DEBIAN/{script}"), &text, 0o755)?;
+    let script = |name: &str| fs::read(own.join("debian").join(name));
+    for name in ["prerm", "postrm"] {
+        put(&staged, &format!("DEBIAN/{name}"), &script(name)?, 0o755)?;
     }
+    let for_proxy = script("proxy.postinst")?;
+    put(&staged, "DEBIAN/postinst", &[for_proxy.clone(), script("postinst")?].concat(), 0o755)?;
+    put(&target.join(TOOLS.name), "DEBIAN/postinst", &for_proxy, 0o755)?;
     put(&staged, NEEDRESTART, &fs::read(own.join("debian/needrestart.conf"))?, 0o644)?;
     put(&staged, "DEBIAN/conffiles", format!("/{NEEDRESTART}\n").as_bytes(), 0o644)?;
     fs::create_dir_all(staged.join("etc/larder"))?;
@@ -85,10 +86,8 @@ impl Package {
         // Nothing if it is linked statically.
         let libraries = libc_needed(&fs::read(&program.path)?)
             .map(|libc| format!("libc6 (>= 2.{libc}), libgcc-s1"));
-        let all: Vec<&str> =
-            libraries.as_deref().into_iter().chain(self.depends.iter().copied()).collect();
-        let depends =
-            if all.is_empty() { String::new() } else { format!("Depends: {}\n", all.join(", ")) };
+        let all: Vec<&str> = libraries.as_deref().into_iter().chain(DEPENDS).collect();
+        let depends = format!("Depends: {}\n", all.join(", "));
         Ok(format!(
             "Package: {}\nVersion: {}\nArchitecture: {}\nMaintainer: {MAINTAINER}\nSection: database\nPriority: optional\n{depends}{}",
             self.name, program.version, program.machine.debian, self.fields
