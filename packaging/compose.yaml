@@ -1,4 +1,4 @@
-# The recommended shape on one machine: one shard on three nodes, behind HAProxy. docs/start/ci-and-compose.md explains how to use it.
+# The recommended shape on one machine: one shard on three nodes, behind the proxy. docs/start/ci-and-compose.md explains how to use it.
 # It needs the variables LARDER_PASSWORD and LARDER_CLUSTER_SECRET, and builds the image if that is missing.
 name: larder-recommended
 
@@ -77,25 +77,30 @@ x-node: &node
 services:
   # Applications connect to larder:6379, or on this machine to localhost:6379.
   larder:
-    image: haproxy:3.2
+    image: larder
+    pull_policy: never
     restart: unless-stopped
+    # The containers' network does not leave this machine.
+    entrypoint: [/usr/bin/larder, proxy, --bind, 0.0.0.0, --allow-plain-text, --dir, /data]
+    command: ["larder-1:7000", "larder-2:7000", "larder-3:7000"]
+    environment: *environment
     ports:
       - "127.0.0.1:6379:6379"
       - "127.0.0.1:6380:6380"
-      - "127.0.0.1:8080:8080"
-    configs:
-      - source: haproxy
-        target: /usr/local/etc/haproxy/haproxy.cfg
 
+  # Each node has the status page.
   larder-1:
     <<: *node
     volumes: ["data-1:/data"]
+    ports: ["127.0.0.1:8080:8080"]
   larder-2:
     <<: *node
     volumes: ["data-2:/data"]
+    ports: ["127.0.0.1:8081:8080"]
   larder-3:
     <<: *node
     volumes: ["data-3:/data"]
+    ports: ["127.0.0.1:8082:8080"]
 
   # Forms the cluster, and keeps it in this shape. It removes members that its command does not name.
   apply:
@@ -107,47 +112,6 @@ services:
     entrypoint: [/usr/bin/larder, cluster, apply, --shards, "1", --replicas, "2", --watch, --yes]
     command: ["larder-1:7000", "larder-2:7000", "larder-3:7000"]
     environment: *environment
-
-configs:
-  # The rules of recommended/haproxy.cfg, for nodes whose addresses change.
-  haproxy:
-    content: |
-      global
-          max-spread-checks 1
-          hard-stop-after 5s
-
-      resolvers containers
-          parse-resolv-conf
-
-      defaults
-          mode tcp
-          timeout client 24d
-          timeout server 24d
-          option tcpka
-          timeout connect 500
-          retries 10
-          option redispatch 1
-          balance hash uuid()
-          hash-type consistent
-          default-server resolvers containers resolve-prefer ipv4 init-addr none
-          default-server check port 8080 inter 500 on-marked-down shutdown-sessions
-
-      listen larder
-          bind :6379
-          tcp-request inspect-delay 2s
-          tcp-request content accept if { nbsrv(larder) gt 0 } || WAIT_END
-          option httpchk GET /readyz?primary
-          server-template n 3 larder-nodes:6379 rise 1 fastinter 1000 fall 3
-
-      listen readers
-          bind :6380
-          option httpchk GET /readyz?forwarding
-          server-template n 3 larder-nodes:6380 fall 3
-
-      listen status-page
-          bind :8080
-          option httpchk GET /healthz
-          server-template n 3 larder-nodes:8080
 
 volumes:
   data-1:

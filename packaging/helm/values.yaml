@@ -10,7 +10,7 @@ unshardedDatabases: null
 replicas: 2
 # Acknowledges a write only when every in-sync replica has it.
 noLoss: false
-# The next five are consents. Each is a list of what it covers, and the refusal of a change names the entry that it needs.
+# The next six are consents. Each is a list of what it covers, and the refusal of a change names the entry that it needs.
 # Rebuilds a shard without its keys if all its pods return with empty volumes, or lets a change switch off `noLoss` or the AOF.
 #   ["appendonly=no"]
 acceptLoss: []
@@ -23,6 +23,9 @@ allowOpenAccess: []
 allowCrossslot: []
 # Lets a shard get a replica that is too small for its primary, as when one upgrade adds pods and lowers their memory.
 allowSmallReplica: []
+# Retires a password that has leaked although clients still use it, and closes them.
+#   ["user=default"]
+closeHolders: []
 
 auth:
   # false: the default user needs no password. A change restarts the nodes.
@@ -105,6 +108,24 @@ sentinel:
   anonymous: false
 memcached:
   enabled: false
+
+# Runs `larder proxy` on each machine. The Service RELEASE-proxy leads a pod to the proxy of its own machine, on the ports 6379 and 6380.
+proxy:
+  enabled: false
+  # A Secret like that of `auth`, for the user larder-proxy. Empty: the chart generates NAME-proxy.
+  existingSecret: ""
+  # A Secret with tls.crt and tls.key, for TLS between pods and their proxy. The certificate must list RELEASE-proxy.NAMESPACE.svc.
+  tlsSecret: ""
+  # Accepts plain text on that way, which stays within a machine, although `tls.secret` is set.
+  allowPlainText: false
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+    limits: {memory: 512Mi}
+  # A pod on a machine without a proxy cannot use the Service.
+  nodeSelector: {}
+  tolerations: [{operator: Exists}]
+  annotations: {}
+  labels: {}
 
 # The Service RELEASE-haproxy. Its port 6379 leads to the primary, and 6380 to a node in the client's zone. With TLS, the certificate
 # must list RELEASE-haproxy.NAMESPACE.svc.

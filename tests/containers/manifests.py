@@ -161,30 +161,30 @@ def hostnames(sandbox):
 def compose(sandbox):
     file = read_compose("compose.yaml")
     service = file["services"].pop("larder")
-    assert service["ports"] == [f"127.0.0.1:{port}:{port}" for port in [6379, 6380, 8080]]
-    (config,) = service["configs"]
-    proxy = start_haproxy(sandbox, "larder", file["configs"][config["source"]]["content"])
+    assert service["ports"] == [f"127.0.0.1:{port}:{port}" for port in [6379, 6380]]
+    proxy = Container(sandbox, ["larder"])
+    proxy.start(sandbox.new_address(), service["entrypoint"] + service["command"], service["environment"])
     nodes, start = compose_up(sandbox, file["services"])
 
     def reaches_primary(client):
-        host = client.client_info()["laddr"].split(":")[0]
-        return redis.Redis(host, 7000, password=PASSWORD).role()[0] == b"master" and client.incr("writes")
+        return client.incr("writes")
 
-    until("HAProxy leads to the primary", lambda: holds_on_all([proxy], reaches_primary))
+    until("the proxy leads to the primary", lambda: holds_on_all([proxy], reaches_primary))
     assert connect(proxy.address).mset({"a": 1, "b": 2})
     until("the reader port has the keys", lambda: redis.Redis(proxy.address, 6380, password=PASSWORD).get("b") == b"2")
-    page = http.client.HTTPConnection(proxy.address, 8080, timeout=10)
+    page = http.client.HTTPConnection(nodes[0].address, 8080, timeout=10)
     page.request("GET", "/healthz")
     assert page.getresponse().status == 200
     # Each node returns at a new address, and one of them is the primary when it stops.
     for node in nodes:
         node.stop()
-        until("HAProxy leads to a primary", lambda: holds_on_all([proxy], reaches_primary))
+        until("the proxy leads to a primary", lambda: holds_on_all([proxy], reaches_primary))
         start(node)
         status = [LARDER, "cluster", "status", "localhost:7000"]
         until("the cluster is healthy", lambda node=node, status=status: node.run(status).returncode == 0, pause=1)
     assert connect(proxy.address).mget("a", "b") == ["1", "2"]
-    print("  HAProxy follows the primary while each node is lost, and returns at a new address")
+    assert not holds_on_all([proxy], lambda _: redis.Redis(proxy.address).get("a")), "a client needs the password"
+    print("  the proxy follows the primary while each node is lost, and returns at a new address")
 
 
 def loopback(sandbox):

@@ -39,6 +39,7 @@ RIGHT = {
     "proto-max-bulk-len": "1mb",
     "bf-error-rate": 0.001,
 }
+PROXY: Object = {"enabled": True, "existingSecret": "proxy-login"}
 WRONG: list[tuple[Object, str]] = [
     ({"options": {"maxmemory": "1Gi"}}, "512mb or 1gb"),
     ({"options": {"maxmemory": "3gb"}}, "would be killed"),
@@ -61,6 +62,10 @@ WRONG: list[tuple[Object, str]] = [
     ({"options": {"notify-keyspace-events": "kea"}}, "KEA or Ex"),
     ({"options": {"client-output-buffer-limit": "pubsub 32Mi 8Mi 60"}}, "pubsub 32mb"),
     ({"nodes": {"config": "save 900\nsave 60 1000"}}, "save needs"),
+    ({"proxy": {"enabled": True}}, "Set proxy.existingSecret"),
+    ({"proxy": PROXY, "auth": {"enabled": False}}, "needs auth.enabled"),
+    ({"proxy": PROXY, "tls": {"secret": "certificate"}}, "proxy.allowPlainText"),
+    ({"proxy": PROXY, "image": {"tag": "0.8.0"}}, "0.9 or later"),
     ({"tier": {"enabled": True}}, "needs 101Gi"),
     ({"noLoss": True, "persistence": {"enabled": False}}, "noLoss needs"),
     ({"service": {"type": "NodePort"}}, "Name them in networkPolicy.from"),
@@ -116,6 +121,7 @@ def check(kubelet: Kubelet) -> None:
     for secrets in [[], ["--set=auth.existingSecret=login"], ["--set=nodes.existingSecret=nodes"]]:
         assert "replace the generated passwords" in plane.helm("template", "other", CHART, *secrets, succeeds=False)
     check_policies(render(plane, {"haproxy": {"enabled": True}}))
+    check_policies(render(plane, {"proxy": PROXY}))
     check_key_groups(plane)
     check_tls_is_fixed(plane)
 
@@ -126,6 +132,8 @@ def check(kubelet: Kubelet) -> None:
     (policy,) = (one for one in proxy if one["kind"] == "NetworkPolicy")
     clients, probes = policy["spec"]["ingress"]
     assert clients["from"] == USUAL["networkPolicy"]["from"] and probes["ports"] == [{"port": 8080}]
+    secured = {"proxy": PROXY | {"tlsSecret": "own"}, "tls": {"secret": "certificate"}}
+    proxy += yaml.safe_load_all(render(plane, USUAL | secured, "--show-only=templates/proxy.yaml"))
     for one in objects + proxy:
         metadata = one["metadata"]
         assert (metadata["name"][:5], metadata["namespace"], metadata["labels"]["team"]) == ("store", NAMESPACE, "shop")

@@ -61,7 +61,7 @@ cache-tags yes
 cluster-require-secret yes
 acl-filter-listings yes
 aof-rely-on-replicas yes
-{{- if include "larder.hasProxy" . }}
+{{- if include "larder.hasHaproxy" . }}
 forward-follow-primary yes
 {{- end }}
 {{- if .Values.tier.enabled }}
@@ -115,6 +115,9 @@ does one that the rendering cannot see, because it may be an earlier one. */}}
 {{- $cluster := "+cluster|info +cluster|nodes +cluster|shards +cluster|getslotmigrations +cluster|roster" -}}
 {{- $_ := dict "rules" (printf "on %s %s" $lists $cluster) "existingSecret" . | set $all "oncall" -}}
 {{- end -}}
+{{- with include "larder.proxySecret" . -}}
+{{- $_ := dict "rules" "on +client|proxy" "existingSecret" . | set $all "larder-proxy" -}}
+{{- end -}}
 {{ toYaml $all }}
 {{- end }}
 
@@ -140,7 +143,7 @@ acceptLoss: {{ or (not (empty .Values.acceptLoss)) (empty (include "larder.hasVo
 {{- if kindIs "slice" .Values.unshardedDatabases }}
 unshardedDatabases: {{ toJson .Values.unshardedDatabases }}
 {{- end }}
-{{- range $name := list "allowEviction" "allowOpenAccess" "allowCrossslot" "allowSmallReplica" "removeKeyGroups" }}
+{{- range $name := list "allowEviction" "allowOpenAccess" "allowCrossslot" "allowSmallReplica" "closeHolders" "removeKeyGroups" }}
 {{- with get $.Values $name }}
 {{ $name }}: {{ toJson . }}
 {{- end }}

@@ -25,7 +25,7 @@
 {{ .Values.networkPolicy.from | default (list (dict "podSelector" dict)) | toYaml }}
 {{- end }}
 
-{{- define "larder.hasProxy" -}}
+{{- define "larder.hasHaproxy" -}}
 {{ if .Values.haproxy.enabled }}true{{ end }}
 {{- end }}
 
@@ -57,7 +57,7 @@ labels: {{ toJson . }}
 {{/* A pod's labels and annotations. Takes a list of the root context, the component's name and its own annotations. */}}
 {{- define "larder.podMetadata" -}}
 {{- $values := (index . 0).Values }}
-{{- $part := get (dict "node" $values.nodes "haproxy" $values.haproxy) (index . 1) | default $values.tools -}}
+{{- $part := get (dict "node" $values.nodes "haproxy" $values.haproxy "proxy" $values.proxy) (index . 1) | default $values.tools -}}
 {{- $labels := include "larder.labels" . | fromYaml }}
 {{- /* A new pod then gets clients without the watch, and turning the watch on or off restarts no pod. */}}
 {{- if has (index . 1) (list "node" "haproxy") }}{{ $_ := set $labels "larder/reachable" "true" }}{{ end -}}
@@ -82,6 +82,11 @@ app.kubernetes.io/instance: {{ include "larder.name" (index . 0) | quote }}
 
 {{- define "larder.authSecret" -}}
 {{ .Values.auth.existingSecret | default (printf "%s-auth" (include "larder.name" $)) }}
+{{- end }}
+
+{{/* The Secret of the proxy's user, or nothing. */}}
+{{- define "larder.proxySecret" -}}
+{{ if (.Values.proxy).enabled }}{{ .Values.proxy.existingSecret | default (printf "%s-proxy" (include "larder.name" $)) }}{{ end }}
 {{- end }}
 
 {{- define "larder.nodesSecret" -}}
@@ -122,7 +127,7 @@ memcached: 11211
 {{- toJson $all }}
 {{- end }}
 
-{{/* What all pods share. Takes a list of the root context and `nodes`, `tools` or `haproxy` of the values. */}}
+{{/* What all pods share. Takes a list of the root context and `nodes`, `tools`, `proxy` or `haproxy` of the values. */}}
 {{- define "larder.pod" -}}
 enableServiceLinks: false
 {{- $values := (index . 0).Values }}

@@ -71,7 +71,7 @@ listen all-zones
 {{- end }}
 {{- end }}
 
-{{- if include "larder.hasProxy" . }}
+{{- if include "larder.hasHaproxy" . }}
 {{- $name := printf "%s-haproxy" (include "larder.name" .) }}
 {{- $labels := include "larder.labels" (list . "haproxy") }}
 {{- $ports := pick (include "larder.ports" . | fromYaml) "forward" "reader" }}

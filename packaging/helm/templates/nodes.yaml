@@ -39,7 +39,7 @@ spec:
   {{- else }}
   updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   {{- end }}
-  {{- if include "larder.hasProxy" . }}
+  {{- if include "larder.hasHaproxy" . }}
   # HAProxy must know a new pod before that becomes the primary, and DNS caches usually last 30 seconds.
   minReadySeconds: 30
   {{- else }}

@@ -2,6 +2,7 @@
 {{- $logins := list }}
 {{- if and (include "larder.hasPassword" .) (not .Values.auth.existingSecret) }}{{ $logins = include "larder.authSecret" . | append $logins }}{{ end }}
 {{- if not (.Values.oncall).existingSecret }}{{ $logins = include "larder.oncallSecret" . | append $logins }}{{ end }}
+{{- if not (.Values.proxy).existingSecret }}{{ $logins = include "larder.proxySecret" . | append $logins }}{{ end }}
 {{- range compact $logins }}
 {{- if not (lookup "v1" "Secret" $.Release.Namespace .) }}
 ---
@@ -51,7 +52,7 @@ spec:
     - {{ include "larder.host" $ }}{{ . }}
     - "*.{{ include "larder.domain" $ }}{{ . }}"
     {{- end }}
-    {{- if include "larder.hasProxy" $ }}
+    {{- if include "larder.hasHaproxy" $ }}
     - {{ include "larder.name" $ }}-haproxy
     {{- range list "" ".svc" (print ".svc." ($.Values.clusterDomain | default "cluster.local")) }}
     - {{ include "larder.name" $ }}-haproxy.{{ $.Release.Namespace }}{{ . }}

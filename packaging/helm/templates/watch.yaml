@@ -16,7 +16,7 @@ rules:
     resources: [pods]
     verbs: [patch]
     {{- /* The names of HAProxy's pods are random. Those of the nodes are rounded up, for the pods that have yet to leave. */}}
-    {{- if not (include "larder.hasProxy" $root) }}
+    {{- if not (include "larder.hasHaproxy" $root) }}
     {{- $pods := list }}
     {{- range until (div (mul $root.Values.shards (add1 $root.Values.replicas)) 32 | add1 | mul 32 | int) }}
     {{- $pods = append $pods (printf "%s-%d" (include "larder.name" $root) .) }}
