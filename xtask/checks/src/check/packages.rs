@@ -28,7 +28,7 @@ pub struct SystemdArgs {
     #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute, env = "LARDER_UPGRADE_FROM")]
     from: Option<String>,
     /// The scenarios to run; all by default.
-    #[arg(value_parser = ["single", "neighbour", "cluster"])]
+    #[arg(value_parser = ["single", "neighbour", "proxy", "cluster"])]
     scenarios: Vec<String>,
 }
 
