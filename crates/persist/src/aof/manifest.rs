@@ -103,6 +103,16 @@ impl Manifest {
     /// # Errors
     /// At the first line that is wrong.
     pub fn parse(bytes: &[u8]) -> Result<Manifest, ManifestError> {
+        let manifest = Manifest::parse_lines(bytes)?;
+        // An orderly stop has always left an increment.
+        if manifest.increments.is_empty() && !manifest.sizes.is_empty() {
+            let reason = "the line of the increment is missing. Copy the manifest again, or move it away and run `larder check` on its name with --accept-loss";
+            return Err(ManifestError { line: 2, reason });
+        }
+        Ok(manifest)
+    }
+
+    fn parse_lines(bytes: &[u8]) -> Result<Manifest, ManifestError> {
         let mut manifest = Manifest::default();
         if bytes.len() > MANIFEST_BYTES_MAX {
             return Err(ManifestError { line: 1, reason: "more than 1 MiB" });
@@ -131,7 +141,8 @@ impl Manifest {
             .filter(|line| !line.is_empty());
         let bare =
             |line| [memchr::memmem::rfind(line, SUM).map_or(line, |at| line.split_at(at).0), b"\n"];
-        let manifest = Manifest::parse(&lines.flat_map(bare).collect::<Vec<&[u8]>>().concat())?;
+        let manifest =
+            Manifest::parse_lines(&lines.flat_map(bare).collect::<Vec<&[u8]>>().concat())?;
         Ok(Manifest { sizes: BTreeMap::new(), ..manifest })
     }
 

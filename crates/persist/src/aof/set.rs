@@ -575,7 +575,7 @@ impl<D: Disk> LogSet<D> {
         let files = self.manifest.base.iter().chain(&self.manifest.increments);
         let size = |file: &LogFile| Ok((file.name.clone(), size_of_file(&self.disk, &file.name)?));
         let sizes: BTreeMap<_, _> = files.map(size).collect::<io::Result<_>>()?;
-        if sizes.is_empty() {
+        if self.manifest.increments.is_empty() {
             Ok(())
         } else {
             self.write_manifest(Manifest { sizes, ..self.manifest.clone() })

@@ -511,3 +511,12 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_manifest_of_an_orderly_stop_that_has_lost_its_last_line_is_refused() {
+    let (base, increment) = ("file b seq 1 type b size 9\n", "file i seq 1 type i size 9\n");
+    let parse = |text: &str| super::manifest::Manifest::parse(text.as_bytes()).map(drop);
+    assert_eq!(parse(&format!("{base}{increment}")), Ok(()));
+    assert!(parse(base).is_err_and(|error| error.reason.contains("increment is missing")));
+    assert_eq!(parse("file b seq 1 type b\n"), Ok(()), "other servers record no sizes");
+}
