@@ -459,3 +459,31 @@ fn volatile_policies_take_the_expendable_strings_and_no_other_key_without_a_dead
         assert_eq!(cache.evict().as_deref(), Some("job:1"), "{policy:?}");
     }
 }
+
+#[test]
+fn a_sample_finds_the_excess_of_a_group_and_tells_whether_any_key_is_kept() {
+    let mut cache = Cache::new(Policy::Adaptive, true);
+    let rules: std::sync::Arc<Kept> = Kept::new(&[], true).unwrap().into();
+    cache.settings.kept = Some(std::sync::Arc::clone(&rules));
+    let shares = shares::Shares::default();
+    let mut excess_after_adding = |prefix: &str, room| {
+        (0..10_000).for_each(|number| cache.set(&format!("{prefix}{number}"), Some(3_600_000)));
+        cache.now = cache.now.saturating_add(2000);
+        let choice = Choice {
+            keyspace: &cache.keyspace,
+            settings: &cache.settings,
+            eviction: cache.settings.eviction.unwrap(),
+            now: cache.now,
+            spares: None,
+            is_urgent: false,
+            excess_of: None,
+        };
+        let excess = shares.excess(&choice, room, &mut cache.rng);
+        (excess.is_some(), shares.may_have_gained_keys(&rules))
+    };
+    assert_eq!(excess_after_adding("page:", 100_000), (false, false));
+    assert_eq!(excess_after_adding("sess:", 100_000_000), (false, true));
+    assert_eq!(excess_after_adding("sess:", 100_000), (true, true));
+    shares.begin_census();
+    assert!(!shares.may_have_gained_keys(&rules));
+}
