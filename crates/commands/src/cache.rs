@@ -4,6 +4,7 @@
 //! load that began earlier is refused.
 
 pub mod body;
+pub mod changed;
 pub mod contents;
 mod many;
 mod options;
@@ -16,6 +17,7 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_protocol::reply::Reply;
 use larder_store::key_history::Cause;
+use larder_store::keyspace::tags::Load;
 use larder_store::keyspace::tags::names::{self, TAGGED_ABSENT, TAGGED_VALUE};
 use larder_store::{Deadline, Keyspace, Kind, Text};
 
@@ -29,12 +31,12 @@ use crate::error::CommandError;
 use crate::lease::{ENTRY, remove_entry, write_lease};
 use crate::rules::{Merge, Route, Rules, Special, TimeoutForm};
 use crate::sharing::Invalidates;
-use crate::string::store;
+use crate::string::{answer, store};
 use crate::table::{Begin, Command, Find, Flags, Group, KeySpec};
 
 /// A batch takes leases and stores loaded values. Neither means that the source has changed.
 const BATCH: Rules =
-    Rules::LEASE.invalidates(Invalidates::Never).route(Route::Split(Merge::Elements));
+    Rules::LEASE.invalidates(Invalidates::Never).route(Route::Split(Merge::Replies));
 
 /// The commands. They are Larder's own, and `since` is its version.
 pub const COMMANDS: &[Command] = &[
@@ -60,7 +62,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ENTRY,
         since: "0.1.0",
         summary: "Returns a cached value with its state, and gives one caller the token to load it.",
-        usage: "key [LEASE milliseconds] [WAIT milliseconds | WAITUNTIL unix-time-milliseconds | SHARE milliseconds | FORCE] [DETAILS <PLAIN | LZ4>] [WITHTAGS]",
+        usage: "key [LEASE milliseconds] [WAIT milliseconds | WAITUNTIL unix-time-milliseconds | SHARE milliseconds | FORCE] [DETAILS <PLAIN | LZ4>] [WITHTAGS] [PART]",
         ..Command::data(
             Group::String,
             get,
@@ -79,7 +81,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of keys",
         cost: Some(Cost::WHOLE),
         summary: "Returns several cached values, and gives the caller the tokens to load the missing ones.",
-        usage: "numkeys key [key ...] [LEASE milliseconds] [SHARE milliseconds] [DETAILS <PLAIN | LZ4>] [WITHTAGS]",
+        usage: "numkeys key [key ...] [LEASE milliseconds] [SHARE milliseconds] [DETAILS <PLAIN | LZ4>] [WITHTAGS] [PART]",
         ..Command::data(Group::String, many::get, BATCH.stands_for(&["get", "set"]))
     },
     Command {
@@ -95,7 +97,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of keys",
         cost: Some(Cost::ARGUMENTS),
         summary: "Caches several loaded values, apart from those whose leases have ended.",
-        usage: "numkeys key token value [key token value ...] TTL milliseconds [STALE milliseconds] [JITTER percent] [ABSENT] [TAGS count tag [tag ...]]",
+        usage: "numkeys key token value [key token value ...] TTL milliseconds [STALE milliseconds] [JITTER percent] [AGE milliseconds] [HOLDOFF milliseconds] [ABSENT] [TAGS count tag [tag ...]]",
         ..Command::data(Group::String, many::set, BATCH.stands_for(&["set"]))
     },
     Command {
@@ -139,7 +141,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ENTRY,
         since: "0.1.0",
         summary: "Caches a value, unless the lease under which it was loaded has ended.",
-        usage: "key value TTL milliseconds [TOKEN token] [VERSION number] [STALE milliseconds] [JITTER percent] [ABSENT] [LOCAL] [TAGS count tag [tag ...]]",
+        usage: "key value TTL milliseconds [TOKEN token] [VERSION number] [STALE milliseconds] [JITTER percent] [AGE milliseconds] [HOLDOFF milliseconds] [ABSENT] [LOCAL] [TAGS count tag [tag ...]]",
         ..Command::data(
             Group::String,
             set,
@@ -316,10 +318,12 @@ pub fn answer_hit<'o>(
     let is_answered = left > head.fresh_until.saturating_sub(head.stored) / 4
         && head.is_servable(now) == Ok(true)
         && GetOptions::parse(args, now).is_ok_and(|options| {
-            let GetOptions { details, with_tags, is_forced, .. } = options;
+            let GetOptions { details, with_tags, is_forced, is_part, .. } = options;
             // No decompressed value is within a limit of 0.
             let form = Form { has_lease: false, is_bare: false, details, with_tags, limit: 0 };
-            !is_forced && begin_answer(reply, (head, body), now, form, write_value).is_ok()
+            !is_forced
+                && !is_part
+                && begin_answer(reply, (head, body), now, form, write_value).is_ok()
         });
     if is_answered {
         reply.null();
@@ -345,7 +349,14 @@ fn read(
 ) -> Result<Outcome, CommandError> {
     let now = unsigned(ctx.keys.now());
     let (keyspace, only_reads) = (ctx.keys.keyspace(), options.lease_ms == 0);
-    let entry = ctx.keys.read_string(key)?.map(parts).transpose()?;
+    if options.is_part {
+        keyspace.tags().nesting().note_part(ctx.keys.db());
+    }
+    let text = ctx.keys.read_string(key)?;
+    let entry = match text.map(|text| (text, parts(text))) {
+        Some((text, Err(_))) if options.is_part => return Ok(answer_plain(&mut ctx.reply, text)),
+        found => found.map(|(_, entry)| entry).transpose()?,
+    };
     let head = entry.map(|(head, _)| head);
     let form = Form {
         has_lease: false,
@@ -420,8 +431,28 @@ fn read(
             begin_without_value(&mut ctx.reply, b"miss");
         }
     }
-    let token = Token::draw(ctx.rng, now, Some(keyspace.tags().ticket()));
-    let lease_until = now + options.lease_ms;
+    give_lease(ctx, key, head, options.lease_ms)
+}
+
+/// A part need not be an entry.
+fn answer_plain(reply: &mut Reply<'_>, text: Text<'_>) -> Outcome {
+    reply.array(3);
+    reply.bulk(b"plain");
+    answer(reply, text);
+    reply.null();
+    Outcome::Done
+}
+
+/// Ends the reply with the token of a new lease.
+fn give_lease(
+    ctx: &mut Context<'_>,
+    key: &[u8],
+    head: Option<Head>,
+    lease_ms: u64,
+) -> Result<Outcome, CommandError> {
+    let now = unsigned(ctx.keys.now());
+    let token = Token::draw(ctx.rng, now, Some(ctx.keys.keyspace().tags().ticket()));
+    let lease_until = now + lease_ms;
     // An entry without a value is replaced, because its time tells the age of its lease.
     if head.is_some_and(|head| head.kind != LOADING) {
         lease_to(ctx, key, token, lease_until)?;
@@ -507,7 +538,7 @@ fn put(
     options: &SetOptions<'_>,
 ) -> Result<Outcome, CommandError> {
     let now = unsigned(ctx.keys.now());
-    let (tags, has_tags) = (ctx.keys.keyspace().tags(), !options.tags.is_empty());
+    let has_tags = !options.tags.is_empty();
     let names = match has_tags {
         true => names::encode(options.tags).ok_or(BAD_TAGS)?,
         false => Vec::new(),
@@ -530,12 +561,13 @@ fn put(
             "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
         ));
     }
-    if let Some((token, old)) = options.token.zip(old).filter(|_| has_tags) {
-        let (db, at) = (ctx.keys.db(), ctx.keys.locate(key));
-        if !token.ticket.is_some_and(|ticket| tags.admit(db, at, ticket, options.tags)) {
+    let mut end = NEVER;
+    if let Some((token, old)) = options.token.zip(old) {
+        let Some(latest) = judge_load(ctx, key, token, options) else {
             end_lease(ctx, key, &old)?;
             return Ok(refuse_value(ctx));
-        }
+        };
+        end = latest;
     }
     let jitter = ctx.rng.below(options.ttl_ms * options.jitter_percent / 100 + 1);
     let fresh_until = now + (options.ttl_ms - jitter).max(1);
@@ -545,17 +577,47 @@ fn put(
         // As for LEASE.SET, a value without a version is as new as the one that it replaces.
         version: options.version.unwrap_or(old.map_or(0, |old| old.version)),
         stored: now,
-        fresh_until,
+        fresh_until: fresh_until.min(end),
         load_ms: match options.token {
+            // An early refresh would only bring another value that ends at the same time.
+            Some(_) if end < fresh_until => 0,
             Some(token) => token.age_ms(now).max(1),
             None => old.map_or(0, |old| old.load_ms),
         },
-        until: fresh_until + options.stale_ms,
+        until: (fresh_until + options.stale_ms).min(end),
         ..Head::default()
     };
     store(ctx, key, &head.with_names_and_value(&names, value), Deadline::At(moment(head.until)));
     ctx.reply.integer(1);
     Ok(Outcome::Done)
+}
+
+/// Checks a load against the recent invalidations. Returns the time at which its value must end, or `None` if it is refused.
+fn judge_load(
+    ctx: &mut Context<'_>,
+    key: &[u8],
+    token: Token,
+    options: &SetOptions<'_>,
+) -> Option<u64> {
+    if options.tags.is_empty() && !options.has_lag() {
+        return Some(NEVER);
+    }
+    let now = unsigned(ctx.keys.now());
+    let began = now.saturating_sub(token.age_ms(now).into());
+    let load = Load {
+        ticket: token.ticket.unwrap_or(0),
+        tags: options.tags,
+        key: options.has_lag().then_some(key),
+        data_time: options.age_ms.filter(|it| *it > 0).map(|it| moment(began.saturating_sub(it))),
+    };
+    let (db, at) = (ctx.keys.db(), ctx.keys.locate(key));
+    let admitted = ctx.keys.keyspace().tags().admit(db, at, load)?;
+    let holdoff = admitted.invalidated_at.zip(options.holdoff_ms.filter(|it| *it > 0));
+    // The key is in the index by now, so a value that comes after the hold-off is stored too, for the shortest time.
+    Some(match holdoff.map(|(time, length)| unsigned(time) + length) {
+        Some(end) if began < end => end.max(now + 1),
+        _ => NEVER,
+    })
 }
 
 fn refuse_value(ctx: &mut Context<'_>) -> Outcome {

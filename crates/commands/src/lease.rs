@@ -2,7 +2,9 @@
 //! the same by scripts where a server lacks these commands, and both may work on the same keys at the same time.
 //! Knows of an entry no more than its head.
 
+use larder_base::number::parse_u64;
 use larder_base::time::Millis;
+use larder_store::keyspace::tags::names;
 use larder_store::{Deadline, EventClass, Text};
 
 use crate::args::Args;
@@ -42,7 +44,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ENTRY,
         since: "0.1.0",
         summary: "Stores an entry, unless a newer version exists or the lease was lost.",
-        usage: "key entry milliseconds [TOKEN token | NEWER]",
+        usage: "key entry milliseconds [TOKEN token [HOLDOFF milliseconds [tag ...]] | NEWER]",
         ..Command::data(Group::String, set, Rules::LEASE.stands_for(&["set"]))
     },
     Command {
@@ -151,10 +153,11 @@ fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let (holder, newer) = match args.len() {
         4 => (None, false),
         5 if args.is(4, "NEWER") => (None, true),
-        6 if args.is(4, "TOKEN") => (Some(token(args.at(5))?), false),
+        6.. if args.is(4, "TOKEN") => (Some(token(args.at(5))?), false),
         _ => return Err(CommandError::SYNTAX),
     };
-    let new = Head::read(entry).ok_or(NO_ENTRY)?.version;
+    let Head { version: new, load_ms, .. } = Head::read(entry).ok_or(NO_ENTRY)?;
+    let when = end_of_holdoff(ctx, args, load_ms)?.map_or(when, |end| end.min(when));
     let old = match find(ctx, key)? {
         Found::Foreign => return Ok(answer(ctx, Done::Foreign)),
         Found::Nothing => None,
@@ -177,6 +180,25 @@ fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
         store(ctx, key, entry, Deadline::At(when));
     }
     Ok(answer(ctx, Done::Yes))
+}
+
+/// The time at which a loaded entry must end, if its load has begun soon after an invalidation of its key or of a named tag.
+fn end_of_holdoff(
+    ctx: &Context<'_>,
+    args: Args<'_>,
+    load_ms: u32,
+) -> Result<Option<Millis>, CommandError> {
+    const AT: usize = 6;
+    if args.len() <= AT {
+        return Ok(None);
+    }
+    let length = args.get(AT + 1).filter(|_| args.is(AT, "HOLDOFF")).and_then(parse_u64);
+    let length = length.and_then(|it| u32::try_from(it).ok()).ok_or(CommandError::SYNTAX)?;
+    let names = args.from(AT + 2).iter().copied().chain([names::of_key(args.at(1))]);
+    let last = ctx.keys.keyspace().tags().last_invalidation(ctx.keys.db(), names);
+    let now = ctx.keys.now().get();
+    let end = last.map(|time| time.get().saturating_add(length.into()));
+    Ok(end.filter(|end| now - i64::from(load_ms) < *end).map(|end| Millis(end.max(now + 1))))
 }
 
 fn renew(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {

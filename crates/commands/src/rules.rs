@@ -249,6 +249,8 @@ pub enum SearchForm {
 pub enum Merge {
     /// The elements of all arrays. For a split request they are put in the order of its keys.
     Elements,
+    /// Like `Elements`, where each element is the reply for one key. The other keys keep theirs if a shard fails.
+    Replies,
     /// The sum of integers.
     Sum,
     /// The least integer, or the least at each position of arrays.
@@ -265,6 +267,18 @@ pub enum Merge {
     CountDistinct,
     /// Arrays of the same names, each followed by a number. The numbers are summed.
     SumByName,
+}
+
+impl Merge {
+    /// Whether the reply of a split request has an element for each key.
+    pub fn is_by_key(self) -> bool {
+        matches!(self, Merge::Elements | Merge::Replies)
+    }
+
+    /// Whether this error of a part becomes the element of each of its keys. A refusal of the command itself is the whole reply.
+    pub fn spreads(self, error: &[u8]) -> bool {
+        self == Merge::Replies && !error.starts_with(b"-ERR") && !error.starts_with(b"-NOPERM")
+    }
 }
 
 /// What the forwarding port does for a command besides routing it.
@@ -303,6 +317,8 @@ pub enum Forwarding {
     Search(SearchForm),
     /// The entry node has the selected keys deleted in every slot.
     Invalidate,
+    /// The key's owner runs it, and may leave an invalidation in every slot to the entry node.
+    Changed,
     /// It confirms the connection's earlier writes, so it fails if their primary has been replaced.
     Confirms,
     /// It would change one node while it seems to change the whole server, so it is refused with this advice. Read from the

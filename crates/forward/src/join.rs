@@ -61,7 +61,39 @@ impl fmt::Debug for Ending {
     }
 }
 
+/// What follows a plan's reply.
+pub enum Sequel {
+    /// The client's reply.
+    Reply(Vec<u8>),
+    /// A further request.
+    Plan(Box<Plan>),
+}
+
+type Decision = dyn FnOnce(Vec<u8>, &Topology) -> Sequel + Send + Sync;
+
+/// Chooses the [`Sequel`] of a reply, which may be an error.
+pub struct Continuation(Box<Decision>);
+
+impl fmt::Debug for Continuation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Continuation")
+    }
+}
+
 impl Plan {
+    /// The same plan, whose reply decides what follows. It runs alone.
+    #[must_use]
+    pub fn and_then(
+        self,
+        decide: impl FnOnce(Vec<u8>, &Topology) -> Sequel + Send + Sync + 'static,
+    ) -> Plan {
+        self.continued(Continuation(Box::new(decide)))
+    }
+
+    fn continued(self, continuation: Continuation) -> Plan {
+        Plan::alone(self.parts, Join::Continued(Box::new(self.join), continuation))
+    }
+
     /// A request that must cover every slot exactly once. Its parts are `command` with these words.
     #[must_use]
     pub fn gather(
@@ -224,6 +256,8 @@ pub enum Join {
     Pop(Box<Pop>),
     /// One round of a request that must cover every slot.
     Gather(Box<(Gather, Ending)>),
+    /// A step whose reply decides what follows.
+    Continued(Box<Join>, Continuation),
     /// The replies of the nodes that may hold a search cursor.
     Cursor,
     /// The keyspace sections of the other primaries.
@@ -258,6 +292,15 @@ pub(crate) enum Joined {
 }
 
 impl Join {
+    /// Whether the next round gets a new deadline.
+    pub(crate) fn renews_deadline(&self) -> bool {
+        match self {
+            Join::Gather(state) => state.0.renews_deadline(),
+            Join::Continued(step, _) => step.renews_deadline(),
+            _ => false,
+        }
+    }
+
     /// Joins the replies of all parts; that of a skipped part is empty. `node` gave the first one.
     pub(crate) fn of(self, replies: &[&[u8]], node: Option<NodeId>, topology: &Topology) -> Joined {
         let first = replies.first().copied().unwrap_or_default();
@@ -273,6 +316,9 @@ impl Join {
                     Ending::Then(plan) => return Joined::Then(*plan),
                 },
             },
+            Join::Continued(step, next) => {
+                return next.after(step.of(replies, node, topology), topology);
+            }
             Join::Pop(mut pop) => match pop.after(replies) {
                 pops::Next::Reply(reply) => reply,
                 pops::Next::Send(parts) => return Joined::Then(Plan::alone(parts, Join::Pop(pop))),
@@ -343,6 +389,19 @@ impl Join {
     }
 }
 
+impl Continuation {
+    fn after(self, step: Joined, topology: &Topology) -> Joined {
+        match step {
+            Joined::Reply(reply) => match self.0(reply, topology) {
+                Sequel::Reply(reply) => Joined::Reply(reply),
+                Sequel::Plan(plan) => Joined::Then(Plan { is_alone: true, ..*plan }),
+            },
+            Joined::Then(plan) => Joined::Then(plan.continued(self)),
+            Joined::Nothing => Joined::Nothing,
+        }
+    }
+}
+
 /// The reply to a transaction that a watched key has aborted.
 pub(crate) fn null_array(version: Version) -> Vec<u8> {
     if version == Version::Resp3 { b"_\r\n".to_vec() } else { b"*-1\r\n".to_vec() }
@@ -402,7 +461,9 @@ fn merged(merge: Merge, replies: &[&[u8]], random: u64) -> Vec<u8> {
         (Merge::Min, None) => {
             least(replies).map(<[u8]>::to_vec).or_else(|| least_of_arrays(replies))
         }
-        (Merge::Elements, None) => arrays(replies).map(|arrays| array(&arrays.concat())),
+        (Merge::Elements | Merge::Replies, None) => {
+            arrays(replies).map(|arrays| array(&arrays.concat()))
+        }
         (Merge::AnyValue, None) => {
             let is_value = |reply: &&&[u8]| !matches!(**reply, b"_\r\n" | b"$-1\r\n");
             let values: Vec<_> = replies.iter().filter(is_value).collect();
@@ -460,13 +521,15 @@ fn least_of_arrays(replies: &[&[u8]]) -> Option<Vec<u8>> {
 }
 
 fn of_split(merge: Merge, order: &[usize], replies: &[&[u8]]) -> Vec<u8> {
-    if merge != Merge::Elements || replies.iter().any(|reply| is_error(reply)) {
+    if !merge.is_by_key() || replies.iter().any(|reply| is_error(reply) && !merge.spreads(reply)) {
         return merged(merge, replies, 0);
     }
-    let in_order = arrays(replies).and_then(|arrays| {
-        let mut rests: Vec<_> = arrays.into_iter().map(Vec::into_iter).collect();
-        order.iter().map(|part| rests.get_mut(*part)?.next()).collect::<Option<Vec<_>>>()
-    });
+    let mut rests: Vec<_> = replies.iter().map(|it| elements(it).map(Vec::into_iter)).collect();
+    let next = |part: &usize| match replies.get(*part).filter(|reply| is_error(reply)) {
+        Some(error) => Some(*error),
+        None => rests.get_mut(*part)?.as_mut()?.next(),
+    };
+    let in_order: Option<Vec<_>> = order.iter().map(next).collect();
     in_order.map_or_else(unexpected, |values| array(&values))
 }
 

@@ -599,10 +599,7 @@ impl Queue {
                 Joined::Then(plan) => {
                     assert!(place.is_alone, "later requests wait for all steps");
                     self.bytes += after.len();
-                    let deadline = match &plan.join {
-                        Join::Gather(state) if state.0.renews_deadline() => renewed,
-                        _ => deadline,
-                    };
+                    let deadline = if plan.join.renews_deadline() { renewed } else { deadline };
                     let mut next = self.place_of(plan, is_wanted, deadline);
                     if self.is_empty() {
                         self.renumber_copies();

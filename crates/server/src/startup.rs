@@ -386,7 +386,7 @@ fn keep_running(
             memcached.tick(server);
         }
         regions::tick(&(Arc::clone(server) as _));
-        server.node.engine.keyspace.tags().free_retired();
+        server.node.engine.keyspace.tags().tick(crate::system::clock::now());
         server.sample_applier_rates();
         if let Some(charts) = &mut charts {
             charts.tick();

@@ -141,7 +141,7 @@ pub fn join(merge: Merge, first: Value, second: Value) -> Value {
         (Merge::Min, Value::Array(a), Value::Array(b)) => {
             Value::Array(a.into_iter().zip(b).map(|(a, b)| join(merge, a, b)).collect())
         }
-        (Merge::Elements, Value::Array(mut a), Value::Array(b)) => {
+        (Merge::Elements | Merge::Replies, Value::Array(mut a), Value::Array(b)) => {
             a.extend(b);
             Value::Array(a)
         }

@@ -9,6 +9,7 @@ use crate::error::CommandError;
 const LEASE_DEFAULT_MS: u64 = 10_000;
 /// A token holds enough of the clock to time a load of this length.
 const LEASE_MAX_MS: u64 = 3_600_000;
+const LAG_MAX_MS: u64 = 3_600_000;
 const WAIT_MAX_MS: u64 = 3_600_000;
 /// A century, which the six bytes of an entry's end can hold.
 const LIFETIME_MAX_MS: u64 = 100 * 365 * 86_400_000;
@@ -27,6 +28,8 @@ pub(super) struct GetOptions {
     pub(super) details: Option<Details>,
     /// The details end with the entry's tags, which a value that is built from it must inherit.
     pub(super) with_tags: bool,
+    /// The caller is building another value from this one.
+    pub(super) is_part: bool,
     /// The caller wants a lease even if the value is fresh, or another caller is loading it.
     pub(super) is_forced: bool,
     /// The request is a CACHE.MGET.
@@ -68,6 +71,7 @@ impl GetOptions {
             share_ms: None,
             details: None,
             with_tags: false,
+            is_part: false,
             is_forced: false,
             is_batch: false,
         };
@@ -89,6 +93,10 @@ impl GetOptions {
                 options.share_ms = Some(number(args, at, "SHARE", 0, LEASE_MAX_MS)?);
             } else if args.is(at, "DETAILS") {
                 options.details = Some(Details::parse(args, at + 1)?);
+            } else if args.is(at, "PART") {
+                (options.is_part, options.with_tags) = (true, true);
+                at += 1;
+                continue;
             } else if args.is(at, "FORCE") {
                 options.is_forced = true;
                 at += 1;
@@ -144,6 +152,7 @@ impl GetOptions {
             .into_iter()
             .chain(self.details.into_iter().flat_map(|it| [&b"DETAILS"[..], it.word()]))
             .chain(self.with_tags.then_some(&b"WITHTAGS"[..]))
+            .chain(self.is_part.then_some(&b"PART"[..]))
             .map(<[u8]>::to_vec)
             .collect()
     }
@@ -157,6 +166,10 @@ pub(super) struct SetOptions<'b> {
     /// The version that the database has given to the write. It comes only with a reservation.
     pub(super) version: Option<u64>,
     pub(super) stale_ms: u64,
+    /// The data may be this much older than the lease.
+    pub(super) age_ms: Option<u64>,
+    /// For this long after an invalidation, the source may still have the old data.
+    pub(super) holdoff_ms: Option<u64>,
     pub(super) jitter_percent: u64,
     pub(super) absent: bool,
     /// The source has not changed, so other regions keep their copies.
@@ -166,7 +179,16 @@ pub(super) struct SetOptions<'b> {
 
 impl<'b> SetOptions<'b> {
     pub(super) fn parse(args: Args<'b>) -> Result<SetOptions<'b>, CommandError> {
-        SetOptions::parse_from(args, 3)
+        let options = SetOptions::parse_from(args, 3)?;
+        if options.has_lag() && options.token.is_none() {
+            return Err(CommandError::text("ERR AGE and HOLDOFF need a TOKEN"));
+        }
+        Ok(options)
+    }
+
+    /// Whether invalidations from before the lease count too.
+    pub(super) fn has_lag(&self) -> bool {
+        self.age_ms.is_some() || self.holdoff_ms.is_some()
     }
 
     /// Parses the options that begin at a position.
@@ -183,6 +205,10 @@ impl<'b> SetOptions<'b> {
                 options.ttl_ms = number(args, at, "TTL", 1, LIFETIME_MAX_MS)?;
             } else if args.is(at, "STALE") {
                 options.stale_ms = number(args, at, "STALE", 0, LIFETIME_MAX_MS)?;
+            } else if args.is(at, "AGE") {
+                options.age_ms = Some(number(args, at, "AGE", 0, LAG_MAX_MS)?);
+            } else if args.is(at, "HOLDOFF") {
+                options.holdoff_ms = Some(number(args, at, "HOLDOFF", 0, LAG_MAX_MS)?);
             } else if args.is(at, "JITTER") {
                 options.jitter_percent = number(args, at, "JITTER", 0, 100)?;
             } else if args.is(at, "TAGS") && options.tags.is_empty() {

@@ -326,3 +326,62 @@ fn a_batch_answers_each_key_by_itself() {
         ("CACHE.MSET 2 k 1 v TTL 1000", "-ERR syntax error"),
     ]);
 }
+
+/// Loads the key `k`, and returns the reply to its store.
+fn load(harness: &mut CommandHarness, options: &str) -> String {
+    harness.run("DEL k");
+    let token = token_of(harness, "CACHE.GET k", "miss");
+    harness.run(&format!("CACHE.SET k v TTL 60000 STALE 9000 TOKEN {token} {options}"))
+}
+
+fn invalidate(harness: &CommandHarness, name: &str) {
+    harness.keyspace.tags().invalidate(larder_store::DbIndex(0), &[name.as_bytes()], harness.now);
+}
+
+#[test]
+fn age_refuses_and_holdoff_shortens_after_an_invalidation_of_the_key_or_a_tag() {
+    for name in ["k", "t"] {
+        let mut harness = CommandHarness::new();
+        harness.keyspace.tags().tick(Millis(1));
+        invalidate(&harness, name);
+        harness.now.0 += 99;
+        assert_eq!(load(&mut harness, "HOLDOFF 500 TAGS 1 t"), ":1");
+        assert_eq!(harness.run("PTTL k"), ":400");
+        assert_eq!(load(&mut harness, "AGE 101 TAGS 1 t"), ":0");
+        assert_eq!(harness.run("EXISTS k"), ":0");
+        assert_eq!(load(&mut harness, "AGE 101 HOLDOFF 102 TAGS 1 t"), ":1");
+        assert_eq!(harness.run("PTTL k"), ":69000");
+    }
+}
+
+#[test]
+fn the_start_of_a_load_decides_whether_it_is_held_off() {
+    let mut harness = CommandHarness::new();
+    invalidate(&harness, "k");
+    let token = token_of(&mut harness, "CACHE.GET k", "miss");
+    harness.now.0 += 900;
+    harness.script(&[
+        ("CACHE.SET k v TTL 60000 HOLDOFF 500", "-ERR AGE and HOLDOFF need a TOKEN"),
+        (&format!("CACHE.MSET 1 k {token} v TTL 60000 HOLDOFF 500"), "*1 :1"),
+        ("PTTL k", ":1"),
+    ]);
+}
+
+#[test]
+fn a_part_is_noted_whatever_its_key_holds() {
+    for (setup, reply) in [
+        ("DEL k", "*3 $4 miss $-1 $-1"),
+        ("SET k 7", "*3 $5 plain $1 7 $-1"),
+        ("CACHE.SET k v TTL 9 TAGS 1 t", "*3 $3 hit *4 :9 $5 plain $1 v *1 $1 t $-1"),
+    ] {
+        let mut harness = CommandHarness::new();
+        harness.run(setup);
+        let has_parts = |harness: &CommandHarness| {
+            harness.keyspace.tags().nesting().has_parts(larder_store::DbIndex(0))
+        };
+        harness.run("CACHE.GET k LEASE 0 WITHTAGS");
+        assert!(!has_parts(&harness));
+        assert_eq!(harness.run("CACHE.GET k LEASE 0 PART"), reply);
+        assert!(has_parts(&harness));
+    }
+}

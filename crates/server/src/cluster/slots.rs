@@ -180,6 +180,7 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
     let leaving: SlotSet = table.migrating.keys().copied().filter_map(Slot::new).collect();
     server.engine().keyspace.record_history_of(table.own_slots.difference(&leaving), now());
     let gained = gained(&server.cluster().table(), &table);
+    review_nesting(server, &gained, &table);
     let gains_home =
         gained.contains(Slot::HOME) && !server.engine().keyspace.unsharded().is_empty();
     server.engine().keyspace.tags().refuse_loads_in(&if gains_home {
@@ -214,6 +215,26 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
         }
     }
     end_shard_subscriptions(server, states);
+}
+
+/// Outer values may have been built from the keys of gained slots, unless the cluster is only being created.
+fn review_nesting(server: &dyn ClusterHost, gained: &SlotSet, table: &RoutingTable) {
+    let (tags, before) = (server.engine().keyspace.tags(), server.cluster().table());
+    // The first table of a process has the slots of its earlier run.
+    let are_new = || {
+        tags.nesting().is_founding()
+            && !before.nodes.is_empty()
+            && tags.index_bytes() == 0
+            && gained.iter().all(|slot| before.owner(slot).is_none())
+    };
+    if !gained.is_empty() && !are_new() {
+        tags.doubt_nesting();
+    }
+    if tags.nesting().is_founding()
+        && (0..).map_while(Slot::new).all(|it| table.owner(it).is_some())
+    {
+        tags.nesting().end_founding();
+    }
 }
 
 /// Tells clients that a database has changed its kind, and so may be on other nodes now. In the exclusive section.

@@ -24,11 +24,7 @@ pub(super) fn has_all_keys(
     db: DbIndex,
     args: Args<'_>,
 ) -> Result<bool, CommandError> {
-    let (server, port) = (call.runner.server, call.session.port);
-    if !server.cluster.is_on()
-        || databases::is_whole_here(server, db, port)
-            && server.cluster.is_before_deadline(call.runner.now)
-    {
+    if is_whole(call, db) {
         return Ok(true);
     }
     if call.in_exec || call.session.via == Via::Link {
@@ -36,6 +32,14 @@ pub(super) fn has_all_keys(
     }
     call.retry = Some(Retry::Forward);
     Ok(false)
+}
+
+/// Whether this node serves all keys of a database.
+pub(super) fn is_whole(call: &Call<'_, '_, '_>, db: DbIndex) -> bool {
+    let server = call.runner.server;
+    !server.cluster.is_on()
+        || databases::is_whole_here(server, db, call.session.port)
+            && server.cluster.is_before_deadline(call.runner.now)
 }
 
 pub(super) fn not_nested(args: Args<'_>, reason: &str) -> CommandError {

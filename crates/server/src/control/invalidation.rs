@@ -1,15 +1,18 @@
-//! CACHE.INVALIDATE, and the part of it that another node asks for. `forwarding::invalidation` sends the parts.
+//! CACHE.INVALIDATE, CACHE.CHANGED, and the part of them that another node asks for. `forwarding::invalidation` sends the parts.
 //!
-//! A part is `step slots word...`, where the words are the client's arguments or [`CHECK`]. Its result is the number of deleted
-//! keys in eight bytes. Both commands are writes, so their replies also wait for the deletions of an overlapping invalidation.
+//! A part is `step slots word...`, where the words are the client's arguments, [`CHECK`] or a step of an inquiry. Its result is
+//! a count in eight bytes. All these commands are writes, so their replies also wait for the deletions of an overlapping invalidation.
 
+mod changed;
 mod rights;
 mod sweep;
 
 use std::time::Duration;
 
+use larder_base::number;
 use larder_base::time::Millis;
 use larder_cluster::SlotSet;
+use larder_commands::cache::changed::CHANGED;
 use larder_commands::cache::selection::Selection;
 use larder_commands::rules::{Forwarding, Route, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
@@ -17,6 +20,7 @@ use larder_diagnostics::timeline::Event;
 use larder_forward::gather::{Answer, Step};
 use larder_store::key_history::MASS_KEYS_MIN;
 
+pub use self::changed::PASSES;
 use self::sweep::Sweep;
 use super::all_slots;
 use crate::client::view::ClientView;
@@ -29,6 +33,12 @@ use crate::telemetry::change_log;
 pub const PART: &[u8] = b"CACHE._PART";
 /// The only word of a part that deletes nothing, and shows that the node knows the command.
 pub const CHECK: &[u8] = b"CHECK";
+/// The only word of a part that counts 0 if the node has no tagged entry, and then refuses its running loads with tags.
+pub const INQUIRE: &[u8] = b"INQUIRE";
+/// With the ID of a doubt, the words of a part that tells its node that all shards have counted 0.
+pub const UNNESTED: &[u8] = b"UNNESTED";
+/// With a key that must stay, this may precede the tags of a part.
+pub const SPARE: &[u8] = b"SPARE";
 
 /// A part then answers with the slots that it has finished, so that `forward-timeout` does not limit the size of a database.
 const PART_TIME: Duration = Duration::from_millis(250);
@@ -42,6 +52,7 @@ const DELETES: Draft = Command {
 
 /// The rows and their functions.
 pub const COMMANDS: &[ControlCommand] = &[
+    ControlCommand::new(CHANGED, changed::changed),
     ControlCommand::new(
         Command {
             name: "cache.invalidate",
@@ -123,14 +134,26 @@ fn part(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError>
     // Slots can leave between any two turns. The entry node asks their new owner for those that the answer leaves out.
     let coverage = all_slots::cover(call, call.session.db, step, asked);
     all_slots::answer_part(call, coverage, |call, served| {
-        if args.at(3) == CHECK {
-            return all_slots::reply(call, &Answer::Covers(served, b""));
-        }
-        let selection = admit(server, call.client(), args.from(3), call.runner.now)?;
+        let (tags, db) = (server.node.engine.keyspace.tags(), call.session.db);
+        let (spared, words) = match args.from(3) {
+            [CHECK, ..] => return all_slots::reply(call, &Answer::Covers(served, b"")),
+            [INQUIRE] => {
+                let count = i64::from(!tags.confirm_untagged(db));
+                return all_slots::reply(call, &Answer::Covers(served, &count.to_be_bytes()));
+            }
+            [UNNESTED, id] => {
+                tags.nesting().end_doubt(db, number::parse_u64(id).ok_or(CommandError::SYNTAX)?);
+                return all_slots::reply(call, &Answer::Covers(served, &0_i64.to_be_bytes()));
+            }
+            [SPARE, key, words @ ..] => (Some(*key), words),
+            words => (None, words),
+        };
+        let selection = admit(server, call.client(), words, call.runner.now)?;
         let earlier = call.session.running.take_unfinished::<Sweep>();
         let earlier = earlier.and_then(|sweep| sweep.within(&served));
         let wanted = served.len();
-        let sweep = earlier.unwrap_or_else(|| Sweep::begin(call, selection, args.from(3), served));
+        let sweep =
+            earlier.unwrap_or_else(|| Sweep::begin(call, selection, words, served).sparing(spared));
         // The two ends of a migration must each cover all that they are asked for.
         let limit = if step == Step::Owned { PART_TIME } else { Duration::MAX };
         let Some((slots, deleted)) = sweep.resume(call, limit)? else { return Ok(()) };

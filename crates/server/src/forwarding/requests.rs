@@ -184,6 +184,9 @@ impl Forwarder {
                 Ok(Some(planner.message(&request(), receivers)))
             }
             Forwarding::Invalidate => invalidation::plan(turn, &planner, client, args).map(Some),
+            Forwarding::Changed => {
+                invalidation::plan_change(&planner, client, &request()).map(Some)
+            }
             _ => plan_request(turn.server, &planner, client, &request()),
         };
         let Client { connection, session } = client;

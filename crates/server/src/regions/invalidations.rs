@@ -23,7 +23,7 @@ const NO_ROOM: CommandError = CommandError::text(
 );
 
 /// Whether other regions can hold keys that this selection deletes.
-fn travels(node: &Node, db: DbIndex, selection: Selection<'_>) -> bool {
+pub fn travels(node: &Node, db: DbIndex, selection: Selection<'_>) -> bool {
     let start = match selection {
         Selection::Pattern(pattern) => literal_prefix(pattern),
         Selection::Tags(_) => Vec::new(),

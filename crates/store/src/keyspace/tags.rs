@@ -7,13 +7,16 @@
 mod index;
 mod log;
 pub mod names;
+mod nesting;
 
+use larder_base::time::Millis;
 use larder_base::{KeyHasher, Slot, SlotSet};
 use parking_lot::RwLock;
 
 use self::index::Index;
 pub use self::index::{GROUP_SLOTS, Position};
 use self::log::Log;
+pub use self::nesting::Nesting;
 use crate::keyspace::subscribers::{BulkChange, Filter, KeyChange, Subscriber};
 use crate::keyspace::{DbIndex, Keyspace, Located};
 use crate::{Readable, Text};
@@ -23,6 +26,26 @@ pub struct Tags {
     hasher: KeyHasher,
     log: RwLock<Log>,
     index: Index,
+    nesting: Nesting,
+}
+
+/// A load that has ended, as far as invalidations concern it.
+#[derive(Clone, Copy, Default)]
+pub struct Load<'n> {
+    /// The log's position when it began, or 0 if that is unknown.
+    pub ticket: u64,
+    /// The tags of its value.
+    pub tags: &'n [&'n [u8]],
+    /// Its key, if that counts like a tag.
+    pub key: Option<&'n [u8]>,
+    /// The time of its data, if that is before its start.
+    pub data_time: Option<Millis>,
+}
+
+/// The permission to store a loaded value.
+pub struct Admitted {
+    /// The last known invalidation of the value before its load.
+    pub invalidated_at: Option<Millis>,
 }
 
 /// Tags whose invalidation is in the log. Searching the index needs this proof, or a value could be stored between the two steps.
@@ -34,7 +57,17 @@ pub struct Invalidated {
 
 impl Tags {
     pub(crate) fn new(hasher: KeyHasher) -> Tags {
-        Tags { hasher, log: RwLock::default(), index: Index::new() }
+        Tags { hasher, log: RwLock::default(), index: Index::new(), nesting: Nesting::new() }
+    }
+
+    /// Whether values may have been built from this node's keys.
+    pub fn nesting(&self) -> &Nesting {
+        &self.nesting
+    }
+
+    /// Whether a database has an entry with tags.
+    pub fn has_entries(&self, db: DbIndex) -> bool {
+        self.index.has_entries(db)
     }
 
     /// An estimate of the index's memory. It is 0 exactly if no entry is indexed.
@@ -42,8 +75,9 @@ impl Tags {
         self.index.bytes()
     }
 
-    /// Frees the indexes of flushed databases, which may take long.
-    pub fn free_retired(&self) {
+    /// Dates the last gap of the log, and frees the indexes of flushed databases, which may take long.
+    pub fn tick(&self, now: Millis) {
+        self.log.write().note_time(now);
         self.index.free_retired();
     }
 
@@ -52,27 +86,48 @@ impl Tags {
         self.log.read().ticket()
     }
 
-    /// Whether a value that was loaded under `ticket` may be stored with these tags. If so, the caller must store it before it
-    /// unlocks the key's slot.
-    pub fn admit(&self, db: DbIndex, at: Located, ticket: u64, names: &[&[u8]]) -> bool {
-        let mut hashes = self.hashes(names.iter().copied());
+    /// Whether a loaded value may be stored. If so, the caller must store it before it unlocks the key's slot.
+    pub fn admit(&self, db: DbIndex, at: Located, load: Load<'_>) -> Option<Admitted> {
+        let mut hashes = self.hashes(load.tags.iter().copied());
+        let own = load.key.map(|key| self.hasher.hash(names::of_key(key)));
         // The stream reports the key only when its slot is unlocked, and an invalidation may have searched the index by then.
         // So the key is entered here, under the same hold of the log as the check.
         let log = self.log.read();
-        let is_valid = log.is_valid(ticket, db, at.slot, &hashes);
-        if is_valid {
+        let last = log.last(db, hashes.iter().copied().chain(own));
+        let is_current = match log.covers(load.ticket, at.slot) {
+            true => last.is_none_or(|it| it.counter <= load.ticket),
+            // Without tags, the lease alone shows that the key was not invalidated.
+            false => hashes.is_empty(),
+        };
+        let is_recent = load
+            .data_time
+            .is_none_or(|time| log.reaches_back_to(time) && last.is_none_or(|it| it.time < time));
+        if !is_current || !is_recent {
+            return None;
+        }
+        if !hashes.is_empty() {
             // The old tags stay until the write is in the journal, so that an invalidation of them waits for it.
             self.index.with_tags(db, at, |old| hashes.extend_from_slice(old));
             self.index.set(db, at, sorted(hashes));
         }
         drop(log);
-        is_valid
+        Some(Admitted { invalidated_at: last.map(|it| it.time) })
+    }
+
+    /// The time of the last invalidation of any of these names, if the log still has it.
+    pub fn last_invalidation<'n>(
+        &self,
+        db: DbIndex,
+        names: impl Iterator<Item = &'n [u8]>,
+    ) -> Option<Millis> {
+        let hashes = self.hashes(names);
+        self.log.read().last(db, hashes.into_iter()).map(|it| it.time)
     }
 
     /// Refuses the running loads that turn out to have one of these tags. The caller then deletes the entries.
-    pub fn invalidate(&self, db: DbIndex, names: &[&[u8]]) -> Invalidated {
+    pub fn invalidate(&self, db: DbIndex, names: &[&[u8]], now: Millis) -> Invalidated {
         let hashes = self.hashes(names.iter().copied());
-        self.log.write().add_tags(db, &hashes);
+        self.log.write().add_tags(db, &hashes, now);
         Invalidated { db, hashes }
     }
 
@@ -85,7 +140,25 @@ impl Tags {
 
     /// Refuses all running loads that turn out to have tags.
     pub fn refuse_all_loads(&self) {
-        self.log.write().raise_floor();
+        self.log.write().note_gap();
+    }
+
+    /// Records that this node has keys whose earlier readers it does not know.
+    pub fn doubt_nesting(&self) {
+        let mut log = self.log.write();
+        // An empty invalidation takes a number that no other node or doubt has.
+        log.add_tags(DbIndex(0), &[], Millis::default());
+        self.nesting.begin_doubt(log.ticket());
+    }
+
+    /// Whether a database has no entry with tags. If so, no load that has already begun can store one.
+    pub fn confirm_untagged(&self, db: DbIndex) -> bool {
+        let mut log = self.log.write();
+        let is_untagged = !self.has_entries(db);
+        if is_untagged {
+            log.raise_floor();
+        }
+        is_untagged
     }
 
     /// Up to `max` keys with one of the tags in the [group](GROUP_SLOTS) of `slot`, and where to continue if there are more.
@@ -142,6 +215,7 @@ impl Subscriber for Tags {
                 self.index.swap(one, other);
                 // The log names databases by number, and the leases have changed theirs.
                 self.refuse_all_loads();
+                self.doubt_nesting();
             }
             BulkChange::Filled(visit) => visit(&mut |db, it| self.update(db, it.key(), Some(it))),
             BulkChange::Hidden(_) => {}

@@ -101,7 +101,9 @@ impl Parts {
     }
 
     fn fail(&mut self, way: Way, reply: Vec<u8>) {
-        self.failure.get_or_insert(reply);
+        if self.failure.as_ref().is_none_or(|it| self.merge.spreads(it)) {
+            self.failure = Some(reply);
+        }
         self.keys.iter_mut().filter(|it| **it == Some(way)).for_each(|it| *it = None);
     }
 }
@@ -271,10 +273,14 @@ impl Order {
         if !std::mem::replace(&mut self.has_begun, true) {
             self.join_first_lines(parts, outlets.client)?;
         }
-        while parts.merge == Merge::Elements
+        let spread = parts.failure.as_ref().filter(|it| parts.merge.spreads(it));
+        while parts.merge.is_by_key()
             && let Some(way) = parts.keys.get(parts.passed).copied()
         {
-            let out = parts.failure.is_none().then_some(&mut *outlets.client);
+            if let (None, Some(failure)) = (way, spread) {
+                outlets.client.extend_from_slice(failure);
+            }
+            let out = (parts.failure.is_none() || spread.is_some()).then_some(&mut *outlets.client);
             if let Some(way) = way
                 && (out.as_ref().is_some_and(|out| out.len() >= outlets.client_len_max)
                     || !self.replies(way).pass(out)?)
@@ -332,16 +338,19 @@ impl Order {
                 (Some(b':'), Merge::Sum) => {
                     sum = number.and_then(|it| sum.checked_add(it)).ok_or(Broken)?
                 }
-                (Some(b'*'), Merge::Elements) if number == i64::try_from(count).ok() => {}
+                (Some(b'*'), Merge::Elements | Merge::Replies)
+                    if number == i64::try_from(count).ok() => {}
                 (Some(b'+'), Merge::AllSucceeded) => {}
                 _ => return Err(Broken),
             }
             replies.skip(line.len());
         }
-        match (&parts.failure, parts.merge) {
+        match (parts.failure.as_ref().filter(|it| !parts.merge.spreads(it)), parts.merge) {
             (Some(failure), _) => out.extend_from_slice(failure),
             (None, Merge::Sum) => out.extend(format!(":{sum}\r\n").bytes()),
-            (None, Merge::Elements) => out.extend(format!("*{}\r\n", parts.keys.len()).bytes()),
+            (None, Merge::Elements | Merge::Replies) => {
+                out.extend(format!("*{}\r\n", parts.keys.len()).bytes())
+            }
             (None, _) => out.extend_from_slice(b"+OK\r\n"),
         }
         Ok(())

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use larder_commands::cache::changed::CHANGED;
 use larder_commands::{Args, Command, Flags, scripts};
 use larder_forward::request::{Request, Route};
 use larder_protocol::request::{ArgRange, RequestLimits, RequestParser, Step};
@@ -12,12 +13,12 @@ use smallvec::SmallVec;
 /// No command's name is longer.
 const NAME_BYTES_MAX: usize = 32;
 
-/// EVAL is missing, because the home must learn its source.
-static SCRIPTS: [Command; 4] =
-    [scripts::EVALSHA, scripts::EVALSHA_RO, scripts::FCALL, scripts::FCALL_RO];
+/// The commands with keys whose handlers are the server's. EVAL is missing, because the home must learn its source.
+static CONTROLS: [Command; 5] =
+    [scripts::EVALSHA, scripts::EVALSHA_RO, scripts::FCALL, scripts::FCALL_RO, CHANGED];
 
 static ROWS: LazyLock<HashMap<&[u8], &Command, FxBuildHasher>> = LazyLock::new(|| {
-    let rows = larder_commands::families().chain(&SCRIPTS);
+    let rows = larder_commands::families().chain(&CONTROLS);
     rows.filter(|row| !row.flags.has(Flags::ASKING)).map(|row| (row.name.as_bytes(), row)).collect()
 });
 

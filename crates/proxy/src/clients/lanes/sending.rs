@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_commands::Args;
-use larder_forward::request::{Merge, Request, Route};
+use larder_forward::request::{Request, Route};
 use larder_forward::split::Split;
 use larder_forward::trunk::lanes::{Plain, REQUEST_BYTES_MAX, Signal};
 use larder_forward::trunk::proxied::Opening;
@@ -147,7 +147,7 @@ impl Sender {
         let trunks: SmallVec<[TrunkId; 16]> = trunks.collect::<Option<_>>().ok_or(Stop::Home)?;
         let split = Split::by(request, &trunks).map_err(|_| Stop::Home)?;
         // MSETEX answers with a number, and its conditions concern all keys.
-        let is_joined = !split.has_count() || merge == Merge::Elements;
+        let is_joined = !split.has_count() || merge.is_by_key();
         if !is_joined || request.writes() && !self.may_split_writes {
             return Err(Stop::Home);
         }

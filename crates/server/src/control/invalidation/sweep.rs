@@ -35,6 +35,8 @@ pub(super) struct Sweep {
     /// All lower slots are finished.
     next: u16,
     search: Search,
+    /// A key that stays although it has one of the tags.
+    spared: Option<Vec<u8>>,
     deleted: i64,
     began: Instant,
     /// It has used up a whole turn.
@@ -75,12 +77,18 @@ impl Sweep {
                 cursor: 0,
             },
             Selection::Tags(names) => Search::Tags {
-                tags: index.invalidate(call.session.db, names),
+                tags: index.invalidate(call.session.db, names, call.runner.now),
                 found: Vec::new(),
                 position: Some(Position::default()),
             },
         };
-        Sweep { slots, next: 0, search, deleted: 0, began: Instant::now(), is_long: false }
+        let began = Instant::now();
+        Sweep { slots, next: 0, search, spared: None, deleted: 0, began, is_long: false }
+    }
+
+    /// The same sweep of tags without one key. An entry may have its own name as a tag.
+    pub(super) fn sparing(self, key: Option<&[u8]>) -> Sweep {
+        Sweep { spared: key.map(<[u8]>::to_vec), ..self }
     }
 
     /// Gives up the slots that are no longer served. `None` if none is left.
@@ -138,7 +146,7 @@ impl Sweep {
                     return Ok(());
                 }
                 // An empty slot is locked too: the deletion of its last key may not be in the journal yet.
-                self.deleted += unlink(call, slot.get(), self.deleted, |view| {
+                self.deleted += unlink(call, slot.get(), Purpose::Sweep(self.deleted), |view| {
                     // UNLINK expires the keys that are due, and tells the replicas.
                     view.set_expiry_mode(ExpiryMode::Keep);
                     let matches = |it: RecordRef<'_>| {
@@ -162,10 +170,10 @@ impl Sweep {
                         found.truncate(start);
                         return Ok(());
                     }
-                    self.deleted += unlink(call, last, self.deleted, |view| {
+                    self.deleted += unlink(call, last, Purpose::Sweep(self.deleted), |view| {
                         let tagged = found.drain(start..).filter(|at| index.has_any(tags, *at));
-
-                        tagged.filter_map(|at| view.key_at(at).map(<[u8]>::to_vec)).collect()
+                        let keys = tagged.filter_map(|at| view.key_at(at).map(<[u8]>::to_vec));
+                        keys.filter(|key| self.spared.as_ref() != Some(key)).collect()
                     })?;
                 } else if let Some(from) = *position {
                     (*found, *position) = index.find(tags, slot.get(), from, STEP_KEYS);
@@ -180,12 +188,20 @@ impl Sweep {
     }
 }
 
+/// Why keys are deleted.
+#[derive(Clone, Copy)]
+pub(super) enum Purpose {
+    /// A sweep has found them, and has deleted so many before.
+    Sweep(i64),
+    /// A client has named the key, so the deletion is like its own UNLINK.
+    Named,
+}
+
 /// Locks a slot, deletes the keys that `select` finds there, and returns how many existed. `select` is not called if the slot is busy.
-/// The sweep has deleted `earlier` keys so far.
-fn unlink(
+pub(super) fn unlink(
     call: &mut Call<'_, '_, '_>,
     slot: u16,
-    earlier: i64,
+    purpose: Purpose,
     select: impl FnOnce(&mut View<'_>) -> Vec<Vec<u8>>,
 ) -> Result<i64, CommandError> {
     let (mut out, mut ready, db) = (Vec::new(), Vec::new(), call.session.db);
@@ -207,23 +223,26 @@ fn unlink(
     let request = Request::resolve(&engine.keyspace, entry, Args::new(&words), None);
     let (caller, reply) = (caller(server, call.session), Reply::new(&mut out, Version::Resp2));
     // Other regions get the invalidation itself, so only shared keys need a client's tombstones.
-    let is_local = engine.restrictions.has(Restriction::Region)
+    let is_local = matches!(purpose, Purpose::Sweep(_))
+        && engine.restrictions.has(Restriction::Region)
         && !engine.restrictions.has(Restriction::ImportGuard)
         && !keys.iter().any(|key| engine.regions.is_shared(db, key));
     let origin = if is_local { Origin::Server } else { Origin::Client };
     let mut execution = Execution::begin(engine, origin, caller, reply, &mut rng, || view);
     execution.keys().begin_command(request.keys.iter().map(|key| (key.name, key.at)));
     let outcome = execution.call(&request, &mut ready);
-    // One record stands for the rest of a large invalidation, which would otherwise push all others out of the history.
-    let all = call.session.totals.invalidated + earlier.unsigned_abs() + keys.len() as u64;
     let author = identity!(call.session).author(&engine.keyspace, runner.now);
-    let is_part_of_mass = all > MASS_KEYS_MIN;
-    if is_part_of_mass {
-        engine.keyspace.history().record_mass(db, Reason::Invalidated, author, runner.now);
+    let mut signature = Signature::of(author);
+    if let Purpose::Sweep(earlier) = purpose {
+        // One record stands for the rest of a large invalidation, which would otherwise push all others out of the history.
+        let all = call.session.totals.invalidated + earlier.unsigned_abs() + keys.len() as u64;
+        let is_part_of_mass = all > MASS_KEYS_MIN;
+        if is_part_of_mass {
+            engine.keyspace.history().record_mass(db, Reason::Invalidated, author, runner.now);
+        }
+        signature = Signature { is_part_of_mass, ..signature }.because(Reason::Invalidated);
     }
-    let signature = Signature { is_part_of_mass, ..Signature::of(author) };
-    let signature = || Some(signature.because(Reason::Invalidated));
-    execution.commit_signed(runner.stats, &mut ready, signature);
+    execution.commit_signed(runner.stats, &mut ready, || Some(signature));
     drop(execution);
     if !ready.is_empty() {
         server.node.serve_ready(&mut ready, runner.now, runner.stats, runner.rng);
@@ -232,6 +251,8 @@ fn unlink(
     let Some(deleted) = out.trim_ascii_end().strip_prefix(b":").and_then(number::parse_i64) else {
         unreachable!("UNLINK answers an integer")
     };
-    runner.stats.cache_invalidated_keys += deleted.unsigned_abs();
+    if matches!(purpose, Purpose::Sweep(_)) {
+        runner.stats.cache_invalidated_keys += deleted.unsigned_abs();
+    }
     Ok(deleted)
 }

@@ -65,7 +65,7 @@ fn delete_tagged(
     slots: &Slots,
 ) -> Result<(), LinkError> {
     let (engine, index) = (server.engine(), server.engine().keyspace.tags());
-    let (tags, mut count) = (index.invalidate(db, &[name]), 0);
+    let (tags, mut count) = (index.invalidate(db, &[name], now()), 0);
     for group in (0..).step_by(GROUP_SLOTS.into()).map_while(Slot::new) {
         let mut position = Some(Position::default());
         while let Some(from) = position {

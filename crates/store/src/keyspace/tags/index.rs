@@ -72,6 +72,10 @@ impl Index {
         group.lock()
     }
 
+    pub(super) fn has_entries(&self, db: DbIndex) -> bool {
+        self.bytes() > 0 && self.groups(db).iter().any(|group| !group.lock().keys.is_empty())
+    }
+
     pub(super) fn with_tags<T>(
         &self,
         db: DbIndex,

@@ -10,6 +10,11 @@ pub const TAGGED_ABSENT: u8 = 6;
 /// The most tags of one entry, and of one invalidation.
 pub const TAGS_MAX: usize = 1024;
 
+/// The tag of the values that were built from a key.
+pub fn of_key(key: &[u8]) -> &[u8] {
+    key.get(..u8::MAX.into()).unwrap_or(key)
+}
+
 /// Whether a string begins like an entry with tags.
 #[inline(always)]
 pub(crate) fn is_tagged(text: &[u8]) -> bool {

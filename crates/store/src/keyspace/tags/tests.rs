@@ -1,6 +1,5 @@
 //! The rules that keep an invalidation and a load apart, played in the order that would break each of them.
 
-use larder_base::time::Millis;
 use proptest::prelude::*;
 
 use super::*;
@@ -17,11 +16,12 @@ fn entry(body: &[u8]) -> Vec<u8> {
 }
 
 fn admits(node: &Keyspace, ticket: u64) -> bool {
-    node.tags().admit(DB, node.locate(b"k"), ticket, &[b"t"])
+    let load = Load { ticket, tags: &[b"t"], ..Load::default() };
+    node.tags().admit(DB, node.locate(b"k"), load).is_some()
 }
 
 fn finds(node: &Keyspace, tag: &[u8]) -> bool {
-    let (at, tags) = (node.locate(b"k"), node.tags().invalidate(DB, &[tag]));
+    let (at, tags) = (node.locate(b"k"), node.tags().invalidate(DB, &[tag], Millis(1)));
     node.tags().find(&tags, at.slot, Position::default(), 9).0 == [at]
 }
 
@@ -29,10 +29,10 @@ fn finds(node: &Keyspace, tag: &[u8]) -> bool {
 fn a_load_is_refused_before_the_index_is_searched() {
     let node = node(100);
     let ticket = node.tags().ticket();
-    node.tags().invalidate(DB, &[b"other"]);
-    node.tags().invalidate(DbIndex(1), &[b"t"]);
+    node.tags().invalidate(DB, &[b"other"], Millis(1));
+    node.tags().invalidate(DbIndex(1), &[b"t"], Millis(1));
     assert!(admits(&node, ticket));
-    node.tags().invalidate(DB, &[b"t"]);
+    node.tags().invalidate(DB, &[b"t"], Millis(1));
     assert!(!admits(&node, ticket) && admits(&node, node.tags().ticket()));
 }
 
@@ -100,12 +100,59 @@ fn tickets_of_other_nodes_are_refused() {
 fn a_tag_that_the_log_forgets_stays_refused() {
     let node = node(100);
     let ticket = node.tags().ticket();
-    node.tags().invalidate(DB, &[b"t"]);
+    node.tags().invalidate(DB, &[b"t"], Millis(1));
     for number in 0..3 * log::GENERATION {
         let recent = node.tags().ticket();
-        node.tags().invalidate(DB, &[&number.to_be_bytes()]);
+        node.tags().invalidate(DB, &[&number.to_be_bytes()], Millis(1));
         assert!(!admits(&node, ticket) && admits(&node, recent));
     }
+}
+
+#[test]
+fn old_data_is_refused_unless_the_log_shows_that_it_is_current() {
+    let node = node(100);
+    let tags = node.tags();
+    let admits_from = |time| {
+        let data_time = Some(Millis(time));
+        let load = Load { ticket: tags.ticket(), key: Some(b"k"), data_time, tags: &[] };
+        tags.admit(DB, node.locate(b"k"), load).is_some()
+    };
+    assert!(!admits_from(20));
+    tags.tick(Millis(10));
+    assert!(admits_from(20) && !admits_from(10));
+    tags.invalidate(DB, &[b"k"], Millis(30));
+    assert!(admits_from(31) && !admits_from(30));
+    for number in 0..3 * log::GENERATION {
+        tags.invalidate(DB, &[&number.to_be_bytes()], Millis(40));
+    }
+    assert!(admits_from(41) && !admits_from(30));
+    tags.refuse_loads_in(&SlotSet::all());
+    tags.tick(Millis(50));
+    assert!(admits_from(51) && !admits_from(41));
+}
+
+#[test]
+fn a_load_without_tags_outlives_the_log_of_its_ticket() {
+    let (old, new) = (node(100), node(1 << 40));
+    let load = Load { ticket: old.tags().ticket(), key: Some(b"k"), ..Load::default() };
+    assert!(new.tags().admit(DB, new.locate(b"k"), load).is_some());
+}
+
+#[test]
+fn an_inquiry_ends_only_its_own_doubt_and_the_running_loads() {
+    let node = node(100);
+    let (tags, nesting) = (node.tags(), node.tags().nesting());
+    tags.doubt_nesting();
+    let earlier = nesting.begin_inquiry(DB, Millis(1)).unwrap();
+    assert_eq!(nesting.begin_inquiry(DB, Millis(2)), None);
+    tags.doubt_nesting();
+    nesting.end_doubt(DB, earlier);
+    assert!(nesting.is_in_doubt(DB));
+    nesting.end_doubt(DB, nesting.begin_inquiry(DB, Millis(3)).unwrap());
+    assert!(!nesting.is_in_doubt(DB) && nesting.is_in_doubt(DbIndex(1)));
+    let ticket = tags.ticket();
+    assert!(tags.confirm_untagged(DB) && !admits(&node, ticket));
+    assert!(admits(&node, tags.ticket()) && !tags.confirm_untagged(DB));
 }
 
 #[test]

@@ -64,6 +64,7 @@ const LINES: &[(&str, Check, &str)] = &[
     // Definitions belong to the whole server, so these leave none behind for other cases.
     ("cache.invalidate", Exact, "CACHE.INVALIDATE MATCH {none}*"),
     ("cache.invalidate", Answered, "CACHE.INVALIDATE TAGS none"),
+    ("cache.changed", Exact, "CACHE.CHANGED $K0"),
     ("cache._part", Answered, "CACHE._PART OWNED slots CHECK"),
     ("ft.create", Answered, "FT.CREATE sweep PREFIX 1 sweep: SCHEMA g TAG ; FT.DROPINDEX sweep DD"),
     ("ft._createifnx", Answered, "FT._CREATEIFNX sweep PREFIX 1 sweep: SCHEMA g TAG ; FT._DROPINDEXIFX sweep"),
