@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from itertools import cycle
 from pathlib import Path
 
+from shards import Shards
 from sites import (
     MAX_WAIT,
     READ_TIME,
@@ -33,6 +34,8 @@ from stage import Server, until
 LIFETIME = 3
 # For this long, the handler for Next.js takes a page that it has rendered in an outage as fresh.
 TRUST = 10
+# The default of the libraries.
+HOLDOFF = 5
 # With Cache Components, Next.js renders a page in this many passes.
 PASSES = 2
 # A wait for a render that does not run takes MAX_WAIT, so the comparison can allow for a busy machine.
@@ -60,9 +63,9 @@ class Figures:
 
 
 class Site:
-    def __init__(self, side: str, command: str, place: Path, count: int) -> None:
+    def __init__(self, side: str, command: str, place: Path, count: int, shards: int = 1) -> None:
         self.side, self.source = side, source(side)
-        self.cache = Server()
+        self.cache = Server() if shards == 1 else Shards(shards)
         predate_build(self.cache.client)
         self.ports, self.processes = start(command, place, [f"redis://127.0.0.1:{self.cache.port}"] * count, side)
         self.turns, self.figures = cycle(self.ports), Figures()
@@ -193,11 +196,12 @@ def default_arguments(site: Site) -> None:
         assert site.get("/account", {"X-Token": user}) == f"user={user};" or site.side == "own"
 
 
-def after_a_save(site: Site, path: str) -> None:
+def after_a_save(site: Site, path: str, save: str = "/save/{}", pause: float = 0) -> None:
     """Django's own cache keeps the old row, so it saves the one read of the new one."""
     row = path.rpartition("/")[2]
     site.get(path)
-    assert request(site.ports[0], f"/save/{row}")[0] == 200
+    assert request(site.ports[0], save.format(row))[0] == 200
+    time.sleep(pause)
     for _ in range(3):
         site.get(path)
     site.figures.granted_reads = 1
@@ -212,6 +216,23 @@ def nested_loads(site: Site) -> None:
     """Only the part of the page has the tag."""
     site.get("/value/part")
     after_a_save(site, "/outer/part")
+
+
+def nested_keys(site: Site) -> None:
+    """A page is built from a value that is built from the row's, and only the row's key is invalidated."""
+    for row in ["keyed", "keyed_too", "keyed_again"]:
+        after_a_save(site, f"/offer/{row}", "/change/{}")
+    site.figures.granted_reads = 3
+
+
+def several_caches(site: Site) -> None:
+    after_a_save(site, "/offer/shared", "/change/{}?tag")
+
+
+def late_commit(site: Site) -> None:
+    after_a_save(site, "/offer/late", "/change/{}?late", pause=HOLDOFF)
+    # The visitor before the commit reads the source too.
+    site.figures.granted_reads = 2
 
 
 @contextmanager
@@ -383,7 +404,8 @@ def upgrade(site: Site) -> None:
 
 
 SHARED = [failing, missing_and_moved, crowd, ages, cached_while_down]
-DJANGO_SCENES = [*SHARED, django_private, visitors_with_cookies, purge, async_view, default_arguments, transactions, nested_loads, django_cache_emptied, django_cache_down]
+NESTING = [nested_keys, several_caches, late_commit]
+DJANGO_SCENES = [*SHARED, *NESTING, django_private, visitors_with_cookies, purge, async_view, default_arguments, transactions, nested_loads, django_cache_emptied, django_cache_down]
 NEXT_SCENES = [pages_of_the_build, *SHARED, next_private, expired_while_down, profile, read_after_revalidation, repeated_misses]
 # These get new instances, whose page of the build no other scene has revalidated.
 NEXT_OUTAGES = [next_cache_down, next_cache_emptied, revalidated_while_down]
@@ -407,6 +429,10 @@ class Oracle(unittest.TestCase):
             scenes = [it for it in DJANGO_SCENES if name != "gevent" or it not in (async_view, transactions, nested_loads)]
             self.compare(name, Site("larder", command, django_site(), 2), Site("own", command, django_site(), 2), scenes)
             self.doCleanups()
+
+    def test_django_on_three_shards(self) -> None:
+        ours, own = Site("larder", SERVERS["sync"], django_site(), 2, shards=3), Site("own", SERVERS["sync"], django_site(), 2)
+        self.compare("three shards", ours, own, NESTING)
 
     def test_next(self) -> None:
         for build, further in [("classic", []), ("components", [server_actions, shells, upgrade])]:

@@ -32,8 +32,9 @@ class Sessions(unittest.TestCase):
             for end in ["commit", "rollback", "close"]:
                 session = begun_session()
                 getattr(self.cache, method)("k")
-                assert self.cache.get_or_load("k", lambda _: "old", ttl=600, tags=["k"]) == self.cache.get("k") == "old"
                 with ThreadPoolExecutor() as pool:
+                    pool.submit(self.cache.get_or_load, "k", lambda _: "old", ttl=600, tags=["k"]).result()
+                    assert self.cache.get("k") == "old"
                     pool.submit(getattr(session, end)).result()
                 assert self.cache.get("k") is None
 
@@ -50,7 +51,8 @@ class Sessions(unittest.TestCase):
                 self.cache.invalidate_tags(str(number))
             with mock.patch.object(self.client, "execute_command", wraps=self.client.execute_command) as requests:
                 session.commit()
-        assert [(it.args[0], len(it.args)) for it in requests.call_args_list] == [("CACHE.INVALIDATE", 302)] * 2
+        # Each tag has two scopes, and each scope a family.
+        assert [(it.args[0], len(it.args)) for it in requests.call_args_list] == [("CACHE.INVALIDATE", 604)] * 2
 
     def test_a_task_repeats_them_and_close_waits_for_that(self) -> None:
         async def scene(client: AsyncMemoryClient, method: str) -> Any:

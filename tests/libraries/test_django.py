@@ -210,6 +210,7 @@ class Pages(unittest.TestCase):
         server().ask("CACHE.SET", page, 1, "TTL", 600_000, "TAGS", 1, f"{backend.key_prefix}:t")
         user.forbid()
         with self.assertLogs("larder_cache") as logs, self.assertRaises(ZeroDivisionError), transaction.atomic():
+            connection.cursor().execute("SELECT 1")
             for at in order:
                 steps[at]()
             with suppress(KeyError), transaction.atomic():
@@ -555,7 +556,9 @@ class Deletions(unittest.TestCase):
                 assert elsewhere(lambda one=one: one.get_or_set("k", "meanwhile")) == "meanwhile"
                 if fails:
                     raise KeyError
-            assert one.get("k") is None
+            # After a rollback, the rows that others have read are still the current ones.
+            with transaction.atomic():
+                assert one.get("k") == ("meanwhile" if fails else None)
 
     def test_a_transaction_does_not_read_what_others_cache_after_its_deletion(self) -> None:
         key, rows = next(names), Cache(server().client, next(names))
@@ -567,6 +570,24 @@ class Deletions(unittest.TestCase):
             rows.write_through("written", lambda _: "uncommitted", ttl=600)
             assert elsewhere(lambda: [cache.get(key), rows.get(key), rows.get("written")]) == ["old", "old", None]
         assert cache.get_or_set(key, "new") == cache.get(key) == "new"
+
+    def test_a_page_goes_with_the_key_of_a_value_that_it_has_read(self) -> None:
+        for alias in ["default", "plain", "memory"]:
+            one, key = caches[alias], next(names)
+            get = page(lambda *_, one=one, key=key: one.get_or_set(key, lambda: one.get_or_set(key + "inner", 1)), cache=alias)
+            for delete in [one.delete, lambda key, one=one: one.delete_many([key])]:
+                before = get()
+                assert one.get(key) == 1
+                delete(key)
+                assert get() != before
+
+    def test_a_transaction_stores_nothing_that_was_invalidated_since_it_began(self) -> None:
+        rows = Cache(server().client, next(names), ttl=600)
+        with transaction.atomic():
+            connection.cursor().execute("SELECT 1")
+            elsewhere(lambda: rows.invalidate("k"))
+            assert (rows.get_or_load("k", str), rows.get("k")) == ("k", None)
+        assert rows.get_or_load("k", str) == "k" and rows.stats()["refused_stores"] == 1
 
     def test_a_transaction_caches_no_refreshed_value_and_saves_no_queue(self) -> None:
         rows, saved = Cache(server().client, next(names)), []

@@ -25,7 +25,7 @@ require("node:readline").createInterface({{ input: process.stdin }}).on("line", 
 
 
 def command(draw: random.Random, tokens: dict[str, list[str]]) -> list[object]:
-    key, tags = draw.choice(KEYS), draw.sample(["t", "u", "TTL"], draw.randrange(3))
+    key, tags = draw.choice(KEYS), draw.sample(["t", "u", "TTL", "a"], draw.randrange(3))
     token = draw.choice(tokens[key][-2:])
     times = draw.choice([["TTL", LONG], ["TTL", 1], ["TTL", 1, "STALE", LONG]])
     rest = [*times, *draw.choice([[], ["ABSENT"]]), *(["TAGS", len(tags), *tags] if tags else [])]
@@ -41,6 +41,9 @@ def command(draw: random.Random, tokens: dict[str, list[str]]) -> list[object]:
         *[["CACHE.RESERVE", key, LONG]] * 2,
         *[["CACHE.SET", key, draw.randrange(100), "TOKEN", token, *(["VERSION", draw.randrange(1, 5)] if token[0] >= "8" else []), *rest]] * 3,
         ["DEL", key],
+        ["CACHE.CHANGED", key, *draw.choice([[], ["KEEP"], ["TAG", "u"], ["KEEP", "TAG", "t"]])],
+        ["CACHE.GET", key, "LEASE", LONG, "DETAILS", "LZ4", "PART"],
+        ["CACHE.SET", key, draw.randrange(100), "TOKEN", token, "HOLDOFF", 2 * LONG, *rest],
         ["CACHE.INVALIDATE", *draw.choice([["TAGS", "t"], ["TAGS", "u", "TTL"], ["MATCH", draw.choice(PATTERNS)]])],
     ])
 

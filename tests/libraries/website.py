@@ -45,6 +45,7 @@ settings.configure(
     CACHES={"default": {"BACKEND": BACKEND, "LOCATION": os.environ["LARDER_URL"], "LARDER": {"max_wait": 20, "request_timeout": 5}}},
 )
 rows = Cache(redis.Redis.from_url(os.environ["LARDER_URL"]), "row")
+offers = Cache(redis.Redis.from_url(os.environ["LARDER_URL"]), "offer")
 
 
 def token_login(respond: Any) -> Any:
@@ -103,6 +104,31 @@ def save(request: Any, row: str) -> HttpResponse:
     return HttpResponse()
 
 
+def offer(request: Any, row: str) -> HttpResponse:
+    """A value in another cache, which is built from the row's."""
+
+    def load(_: object = None) -> str:
+        return value(request, row).content.decode()
+
+    return HttpResponse(cache.get_or_set(f"offer:{row}", load, 600) if IS_OWN else offers.get_or_load(row, load, ttl=600))
+
+
+def change(request: Any, row: str) -> HttpResponse:
+    """Invalidates the row's key, or its tag through the other cache. With `late`, a visitor comes before a commit that no hook reports."""
+    if "late" not in request.GET:
+        read(f"commit/{row}")
+    if IS_OWN:
+        cache.delete(row)
+    elif "tag" in request.GET:
+        offers.invalidate_tags(row)
+    else:
+        rows.invalidate(row)
+    if "late" in request.GET:
+        offer(request, row)
+        read(f"commit/{row}")
+    return HttpResponse()
+
+
 def purge(request: Any) -> HttpResponse:
     request.path, request.META["QUERY_STRING"] = request.GET["path"], ""
     return HttpResponse(cache.delete(get_cache_key(request)))
@@ -116,6 +142,8 @@ urlpatterns = [
     path("value/<row>", value),
     path("outer/<row>", cache_page(600)(value)),
     path("save/<row>", save),
+    path("offer/<row>", cache_page(600)(offer)),
+    path("change/<row>", change),
     path("account", cache_page(600)(lambda request: HttpResponse(f"user={request.user.username};"))),
     path("item/<row>", larder_cache_page(600, tags=["{row}"], stale=600)(lambda request, row: HttpResponse(read(row)))),
     path("me", cache_page(600)(lambda request: HttpResponse(f"{request.user} {read('me')}"))),

@@ -6,13 +6,14 @@ const { setTimeout: sleep } = require("node:timers/promises");
 const { Breaker } = require("./breaker.js");
 const { CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { atExit, cancelAtExit } = require("./exit.js");
+const { family } = require("./tags.js");
 const { now, within } = require("./waiting.js");
 
 /**
  * @import { Store } from "./store.js"
  * @typedef {"keys" | "tags" | "patterns"} Kind
  * @typedef {{name: string}} Author It stands for a cache, without keeping it alive.
- * @typedef {{store: Store, author: Author, prefix: string, scope: string, everything: string, timeout: number}} Member A cache. The pattern `everything` empties it.
+ * @typedef {{store: Store, author: Author, prefix: string, scopes: import("./tags.js").Scopes, everything: string, timeout: number}} Member A cache. The pattern `everything` empties it.
  * @typedef {Map<string, Author[]>} Items The list is replaced if an item fails again. The item then outlasts a running repetition, which may be too early.
  */
 
@@ -30,7 +31,7 @@ const SWEEP_TIMEOUT_MAX = 120;
 const AUTHORS_MAX = 1000;
 
 class Backlog {
-  /** The keys, the tags of each scope, and the patterns of each cache's prefix. @type {Record<Kind, Map<string, Items>>} */
+  /** The keys, the tags of each list of scopes as JSON, and the patterns of each cache's prefix. @type {Record<Kind, Map<string, Items>>} */
   #groups = { keys: new Map(), tags: new Map(), patterns: new Map() };
   /** The open caches. An application may drop a cache without closing it. @type {Set<WeakRef<Member>>} */
   #members = new Set();
@@ -108,12 +109,15 @@ class Backlog {
     return Boolean(keys.get("")?.has(name)) || [...patterns.keys()].some((prefix) => name.startsWith(prefix));
   }
 
-  /** An entry may have inherited tags of any scope. @param {string[]} tags */
+  /** An entry may have inherited keys, and tags of any scope. A family counts as soon as an item of any kind is queued. @param {string[]} tags */
   hasAnyTag(tags) {
     if (this.isEmpty) return false;
-    for (const [scope, items] of this.#groups.tags) {
-      const names = tags.filter((tag) => tag.startsWith(`${scope}:`)).map((tag) => tag.slice(scope.length + 1));
-      if (names.some((name) => items.has(name) || this.#overflowed.has(scope))) return true;
+    if (tags.some((tag) => family(tag) === tag || this.#groups.keys.get("")?.has(tag))) return true;
+    for (const [scopes, items] of this.#groups.tags) {
+      for (const scope of JSON.parse(scopes)) {
+        const names = tags.filter((tag) => tag.startsWith(`${scope}:`)).map((tag) => tag.slice(scope.length + 1));
+        if (names.some((name) => items.has(name) || this.#overflowed.has(scope))) return true;
+      }
     }
     return false;
   }
@@ -132,11 +136,11 @@ class Backlog {
   add(member, kind, items) {
     member.store.count("failedInvalidations");
     this.grownAt = now();
-    const owner = { keys: "", tags: member.scope, patterns: member.prefix }[kind];
+    const owner = { keys: "", tags: JSON.stringify(member.scopes), patterns: member.prefix }[kind];
     const fits = items.every((item) => this.#insert(member.author, kind, owner, item));
     if (!fits) {
-      this.#overflowed.add(owner);
-      const concerned = kind === "tags" ? [...this.#members].map((it) => it.deref() ?? member).filter((it) => it.scope === owner) : [member];
+      for (const scope of kind === "tags" ? member.scopes : []) this.#overflowed.add(scope);
+      const concerned = kind === "tags" ? [...this.#members].map((it) => it.deref() ?? member).filter((it) => it.scopes.some((scope) => member.scopes.includes(scope))) : [member];
       for (const { prefix, everything } of concerned) this.#insert(member.author, "patterns", prefix, everything, true);
       member.store.warnOnce("overflow", "Too many invalidations have failed to remember each. The caches of this process that they concern will be emptied instead.");
     }
@@ -203,7 +207,7 @@ class Backlog {
     };
     if (kind === "keys") return Promise.all(items.map((name) => within(store.delete([name]), timeout).then(() => true, fail)));
     let isSlow = false;
-    const work = kind === "tags" ? store.deleteTagged(owner, items) : store.deleteMatching(items[0], this.#sweepTimeout);
+    const work = kind === "tags" ? store.deleteTagged(JSON.parse(owner), items) : store.deleteMatching(items[0], this.#sweepTimeout);
     const isDone = await within(work, Math.max(timeout, this.#sweepTimeout)).then(() => true, (error) => {
       isSlow = error instanceof CacheTimeout || /timeout|max retries/i.test(`${error}`);
       // Without the server's support, no entry has tags.

@@ -10,7 +10,7 @@ const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { Keys } = require("./functions.js");
 const { Kinds } = require("./kinds.js");
 const { checkLifetime, timesOf } = require("./lifetime.js");
-const { accepts, handTags, handed, outerLoads } = require("./loading.js");
+const { accepts, handKeys, handTags, handed, outerLoads } = require("./loading.js");
 const { Local, noteInvalidated } = require("./local.js");
 const { Miss, loadAlone } = require("./miss.js");
 const { Names } = require("./names.js");
@@ -18,7 +18,8 @@ const { Outage } = require("./outage.js");
 const { Refreshes } = require("./refreshes.js");
 const { Replicas } = require("./replicas.js");
 const { settingsFor } = require("./settings.js");
-const { SharedKey, Store, empty, isForbidden, ownsLease, refuseShared, scopedTags } = require("./store.js");
+const { SharedKey, Store, empty, isForbidden, ownsLease, refuseShared } = require("./store.js");
+const { TAGS_MAX, fitted, scopedTags, sharedScope, tagOfKey, withFamilies } = require("./tags.js");
 const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
 
 /**
@@ -42,7 +43,7 @@ const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
  * @property {Refreshes} refreshes
  * @property {(key: Key) => string} name
  * @property {(tags: string[]) => string[]} scoped
- * @property {(key: Key, tags: string[]) => string[]} withDeclared Adds the key's declared tags. Without any, it returns the same array.
+ * @property {(key: Key, tags: string[], own: string[]) => string[]} withDeclared Adds the key's declared tags, and fits all into an entry. If that changes nothing, it returns the same array.
  */
 /**
  * @typedef {object} Inside What a write-behind queue needs of its cache.
@@ -73,7 +74,7 @@ function versionOption(version) {
 
 /** @implements {Api} */
 class Cache {
-  /** The shared requests. @type {Map<string, Promise<Entry>>} */
+  /** The shared requests. One for a part tells the server that the value is nested. @type {Map<string, {entry: Promise<Entry>, isPart: boolean}>} */
   #flights = new Map();
   /** When the refresh of a stale key is next examined. @type {Map<string, number>} */
   #refreshChecks = new Map();
@@ -87,6 +88,7 @@ class Cache {
   #names;
   #kinds;
   #scope;
+  #scopes;
   #timeout;
   #local;
   #outage;
@@ -106,6 +108,7 @@ class Cache {
     this.#names = new Names(client, this.#prefix);
     this.#kinds = new Kinds(settings);
     this.#scope = driver.prefix + settings.tagScope;
+    this.#scopes = options.tagScope === undefined ? [this.#scope, sharedScope(driver.prefix + name)] : [this.#scope];
     this.#timeout = settings.timeout;
     this.#local = settings.localTtl && !driver.isInMemory ? new Local(driver, this.#store, this.#prefix, settings) : undefined;
     this.#outage = settings.outageTtl && !driver.isInMemory ? new Outage(this.#store, this.#scope, settings) : undefined;
@@ -122,13 +125,15 @@ class Cache {
       outage: this.#outage,
       refreshes: new Refreshes(),
       name: (key) => this.#name(key),
-      scoped: (tags) => scopedTags(this.#scope, tags),
-      withDeclared: (key, tags) => {
-        const declared = this.#kinds.tags(key);
-        return declared.length ? [...new Set([...tags, ...scopedTags(this.#scope, [...declared])])] : tags;
+      scoped: (tags) => scopedTags(this.#scopes, tags),
+      withDeclared: (key, tags, own) => {
+        const declared = scopedTags(this.#scopes, this.#kinds.tags(key));
+        const all = declared.length ? [...new Set([...tags, ...declared])] : tags;
+        // A value keeps its own tags in its own scope, where the libraries of every release invalidate them.
+        return all.length <= TAGS_MAX ? all : fitted(all, new Set([...own, ...declared].filter((tag) => tag.startsWith(`${this.#scope}:`))));
       },
     };
-    this.#member = { store: this.#store, author: { name }, prefix: this.#prefix, scope: this.#scope, everything: `${escaped(this.#prefix)}*`, timeout: settings.timeout };
+    this.#member = { store: this.#store, author: { name }, prefix: this.#prefix, scopes: this.#scopes, everything: `${escaped(this.#prefix)}*`, timeout: settings.timeout };
     this.#store.backlog.join(this.#member);
     insides.set(this, {
       parts: this.#parts,
@@ -191,23 +196,24 @@ class Cache {
   async #getOrLoad(key, loader, policy) {
     const call = this.#call(loader, policy, [key], false);
     const name = this.#name(key);
+    const isPart = handKeys([name]);
     if (this.#local?.needsTurn()) await this.#local.takeTurn();
     const kept = this.#kept(name, call);
     if (kept) return this.#hit(kept);
     const replicated = this.#replicas && (await this.#replicas.read(name));
     if (replicated) return this.#served(name, replicated, call);
     // In an outage, a request from before it may still be waiting for its timeout.
-    for (let running; !this.#store.isOut && (running = this.#flights.get(name)); ) {
-      const shared = await running.catch(() => undefined);
+    for (let running; !this.#store.isOut && (running = this.#flights.get(name)) && (running.isPart || !isPart); ) {
+      const shared = await running.entry.catch(() => undefined);
       if (shared && shared.state !== "hit") return this.#miss({ key, name, entry: shared.token ? empty("busy") : shared }, call);
       if (shared && accepts(call, shared)) return this.#hit(handed(this.#parts, shared, call));
     }
 
-    const flight = this.#store.read(name, call);
+    const flight = { entry: this.#store.read(name, call), isPart };
     this.#flights.set(name, flight);
     let entry;
     try {
-      entry = await flight;
+      entry = await flight.entry;
     } finally {
       if (this.#flights.get(name) === flight) this.#flights.delete(name);
     }
@@ -220,6 +226,7 @@ class Cache {
   /** @param {readonly any[]} keys @param {Call} call */
   async #getMany(keys, call) {
     const allNames = keys.map((key) => this.#name(key));
+    handKeys(allNames);
     const byName = new Map();
     allNames.forEach((name, at) => byName.set(name, keys[at]));
     const values = new Map();
@@ -260,6 +267,7 @@ class Cache {
   async get(key) {
     this.#checkOpen();
     const name = this.#name(key);
+    handKeys([name]);
     if (this.#local?.needsTurn()) await this.#local.takeTurn();
     const kept = this.#kept(name);
     if (kept) return this.#hit(kept);
@@ -317,7 +325,7 @@ class Cache {
     const invalidate = () => this.#invalidating(() => store.delete([name]), "keys", [name]);
     let value, condition;
     try {
-      value = (await write(key, { addTags: (...more) => void policy.tags.push(...scopedTags(this.#scope, more)) })) ?? null;
+      value = (await write(key, { addTags: (...more) => void policy.tags.push(...scopedTags(this.#scopes, more)) })) ?? null;
       condition = version && value !== null ? versionOption(version(value)) : [];
     } catch (error) {
       // The write may still have changed the source.
@@ -333,7 +341,7 @@ class Cache {
   #writePolicy(policy, keys) {
     if ("signal" in policy) throw new TypeError("unknown option 'signal'");
     const { ttl, stale, tags } = this.#call(() => {}, policy, keys, false);
-    return { ttl, stale, tags: scopedTags(this.#scope, [...tags]) };
+    return { ttl, stale, tags: scopedTags(this.#scopes, [...tags]) };
   }
 
   /** @param {Map<string, {key: Key, value: unknown}>} values @param {import("./lifetime.js").Lifetime & {tags: string[]}} policy @param {import("./driver.js").Word[]} condition */
@@ -342,7 +350,7 @@ class Cache {
     let refusal;
     const store = async (/** @type {string} */ name) => {
       const { key, value } = /** @type {{key: Key, value: unknown}} */ (values.get(name));
-      const tags = this.#parts.withDeclared(key, policy.tags);
+      const tags = this.#parts.withDeclared(key, policy.tags, policy.tags);
       const [data, times] = [this.#store.encode(value), timesOf(policy, value)];
       if (!times || !this.#store.acceptsTags(tags)) return false;
       const supersede = this.#store.backlog.superseder(name);
@@ -351,8 +359,8 @@ class Cache {
         return this.#store.warn("A value was not stored", error);
       });
     };
-    // The old value must go even if the new one cannot be stored.
-    const replace = (/** @type {string} */ name) => store(name).catch((error) => void (refusal = error)).then((isStored) => (isStored ? undefined : this.#store.delete([name])));
+    // The old value must go even if the new one cannot be stored, and so must the values that were built from it.
+    const replace = (/** @type {string} */ name) => store(name).catch((error) => void (refusal = error)).then((isStored) => this.#store.delete([name], Boolean(isStored)));
     await this.#invalidating(() => Promise.all([...values.keys()].map(replace)), "keys", [...values.keys()]);
     if (refusal) throw refusal;
   }
@@ -398,8 +406,8 @@ class Cache {
   async invalidateTags(...tags) {
     this.#checkOpen();
     // A tag that is invalid must not reach the backlog.
-    scopedTags(this.#scope, tags);
-    await this.#invalidating(() => this.#store.deleteTagged(this.#scope, tags), "tags", tags);
+    scopedTags(this.#scopes, tags);
+    await this.#invalidating(() => this.#store.deleteTagged(this.#scopes, tags), "tags", tags);
   }
 
   /** @param {string} pattern */
@@ -458,10 +466,11 @@ class Cache {
     for (const name of names ?? this.#flights.keys()) this.#flights.delete(name);
     for (const name of names ?? []) this.#parts.crowds.delete(name);
     this.#local?.forget(names);
-    if (kind !== "tags") return changes.note(names ? "key" : "prefix", names ?? [this.#prefix]);
-    noteInvalidated(scopedTags(this.#scope, items));
-    changes.note("tag", scopedTags(this.#scope, items));
-    changes.note("scope", [this.#scope]);
+    if (kind === "patterns") return changes.note("prefix", [this.#prefix]);
+    const tags = withFamilies(names?.map(tagOfKey) ?? scopedTags(this.#scopes, items));
+    noteInvalidated(tags);
+    changes.note("tag", tags);
+    changes.note(names ? "key" : "scope", names ?? [this.#scope]);
   }
 
   /** A connected server gets the whole `timeout`, because a pattern may need it. A client without a connection only queues the work. @param {Promise<unknown>} work */

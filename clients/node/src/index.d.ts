@@ -31,8 +31,10 @@ export interface Options extends Pick<Policy, "ttl" | "stale"> {
   tags?: (key: any) => readonly string[];
   /** By default, JSON with the types of `typedJson`. */
   codec?: Codec;
-  /** Caches with the same scope share their tags. The default is the cache's name. */
+  /** Only caches with the same scope share their tags. By default, those of the whole database do, or those whose names have the same text before their first colon. */
   tagScope?: string;
+  /** A value whose load begins within this time after its invalidation is cached only until that time ends, because the commit may come late: 5. */
+  holdoff?: number;
   /** After this time the waiters for another caller's load share one of their own, and start one more after twice this time, and so on: 2, or a third of a shorter `timeout`. */
   maxWait?: number;
   /** The deadline of each call: 30, or three times `maxWait` if that is more. */

@@ -3,6 +3,7 @@
 const { AsyncLocalStorage } = require("node:async_hooks");
 const { setImmediate: nextTurn } = require("node:timers/promises");
 const { timesOf } = require("./lifetime.js");
+const { tagOfKey } = require("./tags.js");
 const { TIMER_MAX, millis, now, unlessAborted, within } = require("./waiting.js");
 
 /**
@@ -23,6 +24,13 @@ const outerLoads = () => context.getStore()?.filter((load) => !load.isDone) ?? [
 function handed(parts, entry, call) {
   for (const load of outerLoads()) for (const tag of [...(entry.tags ?? []), ...parts.scoped([...(call?.tags ?? [])])]) load.inherited.add(tag);
   return entry;
+}
+
+/** Precedes a read, because even a miss or an error may shape the outer value. Returns whether there is one. @param {string[]} names */
+function handKeys(names) {
+  const loads = outerLoads();
+  for (const load of loads) for (const name of names) load.inherited.add(tagOfKey(name));
+  return loads.length > 0;
 }
 
 /**
@@ -103,7 +111,7 @@ class Load {
   hasSlot = false;
   /** It counts for `maxFallbackLoads`. */
   hasPermit = false;
-  /** The tags of the cached values that the loader has read, with their scopes. @type {Set<string>} */
+  /** The keys and the scoped tags of the cached values that the loader has read. @type {Set<string>} */
   inherited = new Set();
   /** The call's tags, and those that the loader has added. @type {string[]} */
   #tags;
@@ -315,7 +323,7 @@ class Load {
       const value = queued.has(name) ? queued.get(name) : byName ? byName.get(name) : result;
       const data = store.encode(value);
       const times = timesOf(call, value);
-      const stored = parts.withDeclared(key, scoped);
+      const stored = parts.withDeclared(key, scoped, own);
       const known = stored === scoped ? allTags : [...stored, ...this.inherited];
       const isCacheable = store.acceptsTags(stored);
       // A load from before a failed invalidation still has its lease.
@@ -324,7 +332,7 @@ class Load {
       const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data), tags: known, freshUntil: times ? loadedAt + times.ttl : -Infinity };
       if (!isCurrent || !isCacheable || !times) unstored.push(() => (isCurrent ? store.decline(name, item.entry) : store.release(name, item.entry)));
       // A miss has no token only on a server without leases.
-      else if (token || state === "miss") storable.push({ name, entry, times, tags: stored });
+      else if (token || state === "miss") storable.push({ name, entry, times: { ...times, holdsOff: !call.isWarming }, tags: stored });
       if (!isCurrent || (isCacheable && times)) call.outcomes?.set(name, !isCurrent || state === "down" ? "failed" : "refused");
       return { key, name, entry };
     });
@@ -341,4 +349,4 @@ class Load {
   }
 }
 
-module.exports = { Load, accepts, handTags, handed, outerLoads };
+module.exports = { Load, accepts, handKeys, handTags, handed, outerLoads };

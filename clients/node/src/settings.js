@@ -19,6 +19,7 @@ function settingsFor(name, options) {
     tags: undefined,
     codec: defaultCodec,
     tagScope: name,
+    holdoff: 5,
     // The deadline must leave time for two waits and a load.
     maxWait: Math.min(MAX_WAIT, (options.timeout ?? Infinity) / 3),
     timeout: Math.max(30, 3 * (options.maxWait ?? 0)),
@@ -50,6 +51,7 @@ function settingsFor(name, options) {
   if (!(settings.lease <= 3600 && settings.jitter >= 0 && settings.jitter <= 1 && settings.localTtl >= 0)) {
     throw new RangeError("lease must be at most 3600, jitter from 0 to 1, and localTtl at least 0");
   }
+  if (!(settings.holdoff >= 0 && settings.holdoff <= 3600)) throw new RangeError("holdoff must be from 0 to 3600");
   if (!(settings.refreshPause >= 0 && settings.outageTtl >= 0)) throw new RangeError("refreshPause and outageTtl must be at least 0");
   if (settings.readClient && settings.localTtl) throw new TypeError("readClient cannot be combined with localTtl, because a copy from a replica could miss its notice");
   checkLifetime({ ttl: settings.ttl ?? 1, stale: settings.stale });

@@ -8,13 +8,14 @@ const { outerLoads } = require("./loading.js");
 const { compress, decompress } = require("./lz4.js");
 const { Orphans, isRefusal } = require("./orphans.js");
 const { Requests, isAnswer } = require("./requests.js");
+const { TAGS_MAX, family, scopedTags, withFamilies } = require("./tags.js");
 const { millis, now, within } = require("./waiting.js");
 
 /**
  * @typedef {import("./driver.js").Word} Word
  * @typedef {{tags: readonly string[], stale?: number}} Reader
  * @typedef {"stored" | "refused" | "failed"} Outcome What has become of a loaded value. The server refuses it if its lease has ended.
- * @typedef {{ttl: number, stale: number}} Times
+ * @typedef {{ttl: number, stale: number, holdsOff?: boolean}} Times With `holdsOff`, a value from just after an invalidation ends early.
  * @typedef {{name: string, entry: Entry, times: Times, tags: string[]}} Loaded
  * @typedef {object} Entry What is known of a key.
  * @property {"hit" | "miss" | "busy" | "down" | "nested"} state
@@ -29,7 +30,6 @@ const { millis, now, within } = require("./waiting.js");
  * @property {{id: string, began: number}} [lease] Another caller's lease. A token beside it may store, but must not release.
  */
 
-const TAGS_MAX = 1024;
 const ENTRY_MAGIC = "L\x01";
 const PLAIN_ABSENT = Buffer.from("\0absent");
 const PROBE_INTERVAL = 5;
@@ -41,6 +41,8 @@ const BATCH_MAX = 250;
 /** After a refused batch, each key gets a command of its own for this long. */
 const UNBATCHED = 60;
 const HIT = Buffer.from("hit");
+/** The state of a part that is no entry. */
+const PLAIN = Buffer.from("plain");
 /** After a value of this size, a cache asks for compressed values, which another process may have stored. */
 const LARGE = 16 << 10;
 /** The keys of a write-behind queue contain this, and no pattern deletes them. */
@@ -51,6 +53,8 @@ const SET_COMPRESSED = `
 local stored = redis.call('CACHE.SET', KEYS[1], unpack(ARGV))
 if stored == 1 then redis.call('SETRANGE', KEYS[1], 3, string.char(0x32)) end
 return stored`;
+/** What a server of release 0.8 says to the options PART and HOLDOFF. */
+const OLD_SERVER = /syntax error/;
 const OTHER_FORMAT = /not a cache entry|larder-client|entry is damaged/;
 
 /** @param {Entry["state"]} state @param {number} validAt @param {Buffer | null} token @returns {Entry} */
@@ -80,14 +84,6 @@ function refuseShared(cause) {
   throw new SharedKey(`the key has a shared prefix, and a cache in several regions needs an invalidate prefix: ${cause}`, { cause });
 }
 
-/** @param {string} scope @param {string[]} tags */
-function scopedTags(scope, tags) {
-  if (tags.some((tag) => typeof tag !== "string")) throw new TypeError("a tag must be a string");
-  const names = [...new Set(tags)].map((tag) => `${scope}:${tag}`);
-  if (names.some((name) => Buffer.byteLength(name) > 255)) throw new RangeError("a tag with its scope may have at most 255 bytes");
-  return names;
-}
-
 /** A mistake in the configuration, which repeating cannot fix. */
 class SharedKey extends CacheError {}
 
@@ -96,6 +92,9 @@ class Store extends Requests {
   #settings;
   #lease;
   #plainUntil = 0;
+  /** Until these times, the server counts as one of release 0.8, and the user as confined to its cache's own scope. */
+  #oldUntil = 0;
+  #confinedUntil = 0;
   #quietUntil = 0;
   #unbatchedUntil;
   /** The details cost a hit a tenth more, so a cache asks for them only once it has a use for them. */
@@ -182,13 +181,26 @@ class Store extends Requests {
 
   /** The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process. @param {boolean} shares */
   #replyOptions(shares) {
-    const wantsTags = shares || outerLoads().length > 0 || this.#settings.localTtl || this.#settings.outageTtl || !this.backlog.isEmpty;
+    const isPart = outerLoads().length > 0;
+    if (isPart && now() >= this.#oldUntil) return ["DETAILS", "LZ4", "PART"];
+    const wantsTags = shares || isPart || this.#settings.localTtl || this.#settings.outageTtl || !this.backlog.isEmpty;
     return wantsTags ? ["DETAILS", "LZ4", "WITHTAGS"] : this.#wantsDetails ? ["DETAILS", "LZ4"] : [];
   }
 
   /** @param {string} name @param {string[]} options */
   #askEntry(name, options, shares = false) {
-    return this.sendRead(["CACHE.GET", name, ...options, ...this.#replyOptions(shares)], name);
+    const words = ["CACHE.GET", name, ...options, ...this.#replyOptions(shares)];
+    const request = this.sendRead(words, name);
+    return words.at(-1) === "PART" ? this.#orOld(request, () => this.sendRead([...words.slice(0, -1), "WITHTAGS"], name)) : request;
+  }
+
+  /** Repeats a request in the form of release 0.8 if the server needs that. @param {Promise<any>} request @param {() => Promise<any>} again */
+  #orOld(request, again) {
+    return request.catch((error) => {
+      if (!OLD_SERVER.test(`${error}`)) throw error;
+      this.#oldUntil = now() + PROBE_INTERVAL;
+      return again();
+    });
   }
 
   /** Only the details tell whether the record of an absent value is stale. With a token, it counts as stale. @param {any[]} reply */
@@ -285,6 +297,7 @@ class Store extends Requests {
   #entryOf(name, reply, reader, shares, sent) {
     if (this.#lacksDetails(reply)) return this.read(name, reader, shares);
     const [state, data, token, ageMs, id] = reply;
+    if (PLAIN.equals(state)) return this.#discard(name);
     const entry = !data && state.length !== "absent".length ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token, state);
     if (!entry) return this.#discard(name);
     if (id) entry.lease = { id: `${id}`, began: now() - ageMs / 1000 };
@@ -313,7 +326,7 @@ class Store extends Requests {
       const reply = await this.noted(this.#askEntry(name, ["LEASE", "0"]), name, this.#settings.requestTimeout);
       if (this.#lacksDetails(reply)) return this.peek(name, hasTags);
       const [state, data] = reply;
-      const entry = `${state}` === "miss" ? undefined : this.#hit(sent, data, null, state);
+      const entry = `${state}` === "miss" || PLAIN.equals(state) ? undefined : this.#hit(sent, data, null, state);
       return entry && this.#isOutdated(entry) ? { ...empty("down"), tags: entry.tags } : (entry ?? empty("miss", sent));
     } catch (error) {
       if (!UNKNOWN.test(`${error}`)) return OTHER_FORMAT.test(`${error}`) ? empty("miss", sent) : this.#failed(error);
@@ -515,7 +528,9 @@ class Store extends Requests {
 
   /** @param {Loaded} value */
   #writeOne({ name, entry: { data, token }, times, tags }) {
-    return token ? this.#set(name, data, times, tags, ["TOKEN", token.toString("latin1")]) : this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(times.ttl)}`);
+    if (!token) return this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(times.ttl)}`);
+    const set = () => this.#set(name, data, times, tags, ["TOKEN", token.toString("latin1")]);
+    return this.#orOld(set(), set);
   }
 
   /** Returns the replies for the values that it has sent. Those of one command have the same options. @param {Loaded[]} values */
@@ -545,9 +560,10 @@ class Store extends Requests {
   }
 
   /** @param {Times} times @param {boolean} isAbsent @param {string[]} tags */
-  #storeOptions({ ttl, stale }, isAbsent, tags) {
+  #storeOptions({ ttl, stale, holdsOff }, isAbsent, tags) {
     const options = ["TTL", `${millis(ttl)}`, "JITTER", `${Math.round(this.#settings.jitter * 100)}`];
     if (stale) options.push("STALE", `${millis(stale)}`);
+    if (holdsOff && this.#settings.holdoff && now() >= this.#oldUntil) options.push("HOLDOFF", `${millis(this.#settings.holdoff)}`);
     if (isAbsent) options.push("ABSENT");
     if (tags.length) options.push("TAGS", `${tags.length}`, ...tags);
     return options;
@@ -612,20 +628,56 @@ class Store extends Requests {
     return timer.unref();
   }
 
-  /** @param {Word[]} names */
-  async delete(names) {
-    /** @type {Map<string, Word[]>} */
+  /** Invalidates keys, and the values that were built from them. With `keeps`, only those values go. @param {string[]} names */
+  delete(names, keeps = false) {
+    return this.#insistOnEach(names, (name) => this.#change(name, keeps));
+  }
+
+  /** Deletes only the keys themselves. @param {Word[]} names */
+  #unlink(names) {
+    return this.#insistOnEach(names, (name) => this.#driver.send(["DEL", name], name));
+  }
+
+  /** @template {Word} Name @param {Name[]} names @param {(name: Name) => Promise<unknown>} send */
+  async #insistOnEach(names, send) {
+    /** @type {Map<string, Name[]>} */
     const shards = new Map();
     for (const name of names) if (!shards.get(this.#driver.shardOf(name))?.push(name)) shards.set(this.#driver.shardOf(name), [name]);
-    const attempt = (/** @type {Word[]} */ keys) => this.noted(Promise.all(keys.map((key) => this.#driver.send(["DEL", key], key))), keys[0], this.deletionTimeout);
+    const attempt = (/** @type {Name[]} */ keys) => this.noted(Promise.all(keys.map(send)), keys[0], this.deletionTimeout);
     await Promise.all([...shards.values()].map((keys) => this.insist(() => attempt(keys))));
   }
 
-  /** @param {string} scope @param {string[]} names */
-  async deleteTagged(scope, names) {
-    const tags = scopedTags(scope, names);
+  /** Sends CACHE.CHANGED, or DEL where the server or the user lacks that. @param {string} name @param {boolean} keeps */
+  async #change(name, keeps) {
+    let isRefused = false;
+    try {
+      if (!this.isPlain()) return await this.#driver.send(["CACHE.CHANGED", name, ...(keeps ? ["KEEP"] : []), "TAG", family(name)], name);
+    } catch (error) {
+      isRefused = /NOPERM/.test(`${error}`);
+      if (!isRefused && !isUnknown(error) && !/MIXED/.test(`${error}`)) throw error;
+    }
+    if (!keeps) await this.#driver.send(["DEL", name], name);
+    if (isRefused) this.warnOnce("changed", "The user may not run CACHE.CHANGED, so the invalidation of a key does not reach the values that were built from it.");
+  }
+
+  /** @param {import("./tags.js").Scopes} scopes @param {string[]} names */
+  async deleteTagged(scopes, names) {
+    const isWide = scopes.length > 1 && now() >= this.#confinedUntil;
+    try {
+      await this.#deleteInScopes(isWide ? scopes : scopes.slice(0, 1), names);
+    } catch (error) {
+      if (!isWide || !/NOPERM/.test(`${error}`)) throw error;
+      await this.#deleteInScopes(scopes.slice(0, 1), names);
+      this.#confinedUntil = now() + PROBE_INTERVAL;
+      this.warnOnce("confined", "The user may invalidate only the tags of this cache, so those of other caches stay. Set 'tagScope' if that is intended.");
+    }
+  }
+
+  /** @param {import("./tags.js").Scopes} scopes @param {string[]} names */
+  async #deleteInScopes(scopes, names) {
+    const tags = withFamilies(scopedTags(scopes, names));
     // These keys are the stamps of the Rust client's tags.
-    await this.delete(names.map((name) => `${scope}\0tag:${name}`));
+    await this.#unlink(names.map((name) => `${scopes[0]}\0tag:${name}`));
     await this.deleteIndexed(tags);
     // A load that began during the first pass may have read an entry that the pass had yet to delete.
     await this.deleteIndexed(tags);
@@ -647,7 +699,7 @@ class Store extends Requests {
       let cursor = "0";
       do {
         const [next, names] = await primary.send(["SCAN", cursor, "MATCH", pattern, "COUNT", "1000"]);
-        await this.delete(names.filter((/** @type {Buffer} */ name) => !name.includes(QUEUE_MARK)));
+        await this.#unlink(names.filter((/** @type {Buffer} */ name) => !name.includes(QUEUE_MARK)));
         cursor = `${next}`;
       } while (cursor !== "0");
     }
@@ -672,4 +724,4 @@ class Store extends Requests {
   }
 }
 
-module.exports = { QUEUE_MARK, SharedKey, Store, TAGS_MAX, empty, isForbidden, isUnknown, ownsLease, refuseShared, scopedTags };
+module.exports = { QUEUE_MARK, SharedKey, Store, empty, isForbidden, isUnknown, ownsLease, refuseShared };

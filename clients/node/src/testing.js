@@ -38,7 +38,7 @@ class MemoryClient {
   #records = new Map();
   /** Leases and invalidations of tags are numbered together, so that a token tells which of those came later. */
   #number = 0;
-  /** @type {Map<string, number>} */
+  /** @type {Map<string, {number: number, time: number}>} */
   #invalidated = new Map();
   /** @type {Map<string, MemoryQueue>} */
   #queues = new Map();
@@ -54,6 +54,7 @@ class MemoryClient {
   clear() {
     this.#records.clear();
     this.#queues.clear();
+    this.#invalidated.clear();
   }
 
   /** @param {(string | Uint8Array)[]} command */
@@ -82,6 +83,11 @@ class MemoryClient {
         return this.#moveEnd(key, words[0], () => 0);
       case "CACHE.INVALIDATE":
         return this.#delete(key === "TAGS" ? this.#invalidateTags(words) : this.#matching(words[0]));
+      case "CACHE.CHANGED": {
+        const keeps = words[0] === "KEEP";
+        this.#delete(this.#invalidateTags([key.slice(0, 255), ...words.slice(keeps ? 2 : 1)]).filter((outer) => outer !== key));
+        return keeps ? 0 : this.#delete([key]);
+      }
       case "DEL":
         return this.#delete([key, ...words]);
       default:
@@ -114,7 +120,7 @@ class MemoryClient {
     const record = this.#find(key) ?? { value: null, tags: [], freshUntil: 0, until: 0 };
     const [isFresh, isServable] = [this.#now < record.freshUntil, this.#now < record.until];
     const data = isServable && record.value ? Buffer.from(record.value) : null;
-    const tags = words.includes("WITHTAGS") ? [record.tags.map((tag) => Buffer.from(tag, "latin1"))] : [];
+    const tags = words.includes("WITHTAGS") || words.includes("PART") ? [record.tags.map((tag) => Buffer.from(tag, "latin1"))] : [];
     const value = isServable && words.includes("DETAILS") ? [Math.max(0, Math.ceil(record.freshUntil - this.#now)), Buffer.from("plain"), data, ...tags] : data;
     const state = !isServable ? "miss" : !data ? "absent" : isFresh ? "hit" : "stale";
     const [isForced, isReserved] = [words.includes("FORCE"), record.lease?.id.startsWith(RESERVED)];
@@ -136,14 +142,19 @@ class MemoryClient {
     const option = (/** @type {string} */ name) => (rest.includes(name) ? rest[rest.indexOf(name) + 1] : "");
     const [token, version] = [option("TOKEN"), Number(option("VERSION"))];
     if (token.startsWith(RESERVED) && !this.#admitsWrite(key, token, version)) return 0;
-    if (token && !this.#lease(key, token)) return 0;
-    if (token && tags.some((tag) => (this.#invalidated.get(tag) ?? 0) > parseInt(token.slice(ID_LENGTH), 16))) {
+    const lease = this.#lease(key, token);
+    if (token && !lease) return 0;
+    const holdoff = Number(option("HOLDOFF"));
+    const invalidations = (option("HOLDOFF") ? [...tags, key.slice(0, 255)] : tags).flatMap((name) => this.#invalidated.get(name) ?? []);
+    if (token && invalidations.some(({ number }) => number > parseInt(token.slice(ID_LENGTH), 16))) {
       this.#moveEnd(key, token, () => 0);
       return 0;
     }
-    const freshUntil = this.#now + Number(option("TTL"));
+    const heldUntil = Math.max(...invalidations.map(({ time }) => time + holdoff));
+    const end = lease && holdoff && lease.began < heldUntil ? Math.max(heldUntil, this.#now + 1) : Infinity;
+    const freshUntil = Math.min(end, this.#now + Number(option("TTL")));
     const data = rest.includes("ABSENT") ? null : Buffer.from(value, "latin1");
-    this.#records.set(key, { value: data, tags, freshUntil, until: freshUntil + Number(option("STALE")), version: version || this.#find(key)?.version });
+    this.#records.set(key, { value: data, tags, freshUntil, until: Math.min(end, freshUntil + Number(option("STALE"))), version: version || this.#find(key)?.version });
     return 1;
   }
 
@@ -166,7 +177,7 @@ class MemoryClient {
 
   /** Returns the keys that have one of them. @param {string[]} tags */
   #invalidateTags(tags) {
-    for (const tag of tags) this.#invalidated.set(tag, ++this.#number);
+    for (const tag of tags) this.#invalidated.set(tag, { number: ++this.#number, time: this.#now });
     return [...this.#records].filter(([, record]) => record.tags.some((tag) => tags.includes(tag))).map(([key]) => key);
   }
 

@@ -12,6 +12,7 @@ from ._loading import Call
 from ._options import Options, settings_for
 from ._runtime import Tasks, Threads, Work, finish
 from ._store import Store
+from ._tags import shared_scope
 from ._templates import Template
 
 K = TypeVar("K", bound=Key)
@@ -43,7 +44,8 @@ class CachedFunction(Protocol[P, Result_co, Done_co]):
 def open_engine(runtime: type[Threads | Tasks], client: Client, name: str, options: Options) -> Engine:
     settings = settings_for(**{**options, "tag_scope": options.get("tag_scope") or name})
     replicas = None if settings.read_client is None else Store(runtime(settings.read_client, settings), settings)
-    return Engine(Store(runtime(client, settings), settings), name + ":", [escaped(name) + ":*"], replicas)
+    store, shared = Store(runtime(client, settings), settings), None if options.get("tag_scope") else shared_scope(name)
+    return Engine(store, name + ":", [escaped(name) + ":*"], replicas, shared_scope=shared)
 
 
 class Cache:
@@ -173,7 +175,7 @@ class Cache:
         finish(self._engine.invalidate(keys))
 
     def invalidate_tags(self, *tags: str) -> None:
-        """Invalidates the entries with any of the tags, in all caches of the tag scope."""
+        """Invalidates the entries with any of the tags, in all caches that share them."""
         finish(self._engine.invalidate_tags(tags))
 
     def invalidate_matching(self, pattern: str) -> None:
@@ -317,7 +319,7 @@ class AsyncCache:
         await self._engine.invalidate(keys)
 
     async def invalidate_tags(self, *tags: str) -> None:
-        """Invalidates the entries with any of the tags, in all caches of the tag scope."""
+        """Invalidates the entries with any of the tags, in all caches that share them."""
         await self._engine.invalidate_tags(tags)
 
     async def invalidate_matching(self, pattern: str) -> None:

@@ -22,6 +22,7 @@ from ._frameworks import after_uvicorn, before_child_exit, before_sigterm
 from ._globs import matching
 from ._options import TagsUnsupported
 from ._runtime import Command, Deadline, Tasks, Threads, log, now
+from ._tags import family
 from ._writes import Since, Writes
 
 RETRY = 0.25
@@ -46,6 +47,8 @@ class Group(NamedTuple):
     kind: Literal["keys", "tags", "patterns", "matches"]
     # The scope of the tags, or the prefix of the cache that the patterns belong to.
     owner: str = ""
+    # The wider scope in which the tags are invalidated too.
+    shared_scope: str | None = None
 
 
 KEYS = Group("keys")
@@ -72,7 +75,8 @@ class Sender(Protocol):
     def count(self, counter: str) -> None: ...
     def warn_once(self, message: str, *arguments: object) -> None: ...
     async def send(self, commands: Sequence[Command]) -> list[Any]: ...
-    async def delete_tagged(self, scope: str, names: Sequence[str]) -> None: ...
+    async def send_changes(self, names: Sequence[str], keeps: bool) -> list[Any]: ...
+    async def delete_tagged(self, group: Group, names: Sequence[str]) -> None: ...
     async def delete_matching(
         self, pattern: str, socket_timeout: float, spared: Callable[[], Collection[str]], keeps_shared: bool
     ) -> int: ...
@@ -84,6 +88,7 @@ class Member(Protocol):
     author: Author
     prefix: str
     scope: str
+    shared_scope: str | None
     everything: Sequence[str]
 
     @property
@@ -104,10 +109,6 @@ class Item(NamedTuple):
     since: Since
 
 
-def deletion(name: str, since: Since) -> Command:
-    return ("EVAL", DELETE_IF_SAME, 1, name, since.expiry) if since.expiry else ("DEL", name)
-
-
 class Backlog:
     def __init__(self) -> None:
         self.engines: WeakSet[Member] = WeakSet()
@@ -124,7 +125,7 @@ class Backlog:
         self.is_cut_off = False
         self.breaker = Breaker()
         # The scopes of which some tags have found no room.
-        self.overflowed: set[str] = set()
+        self.overflowed: set[str | None] = set()
         self.writes = Writes()
         self.reset()
 
@@ -151,11 +152,11 @@ class Backlog:
             return None
         return hidden
 
-    def hides(self, name: str, scope: str | None) -> bool:
-        """A tag covers its whole scope."""
+    def hides(self, name: str, scopes: Collection[str | None]) -> bool:
+        """A tag covers its whole scopes."""
         hidden = self.hidden_here()
-        for (kind, owner), items in hidden.groups.items() if hidden else ():
-            if kind == "tags" and owner != scope:
+        for (kind, owner, shared), items in hidden.groups.items() if hidden else ():
+            if kind == "tags" and owner not in scopes and (shared is None or shared not in scopes):
                 continue
             concerned: Iterable[str] = (
                 [name] if kind == "keys" else (it for it in items if kind == "tags" or matching(it, [name]))
@@ -203,17 +204,21 @@ class Backlog:
         return any(item and not self.writes.spares(name, item.since) for item in items)
 
     def has_any_tag(self, tags: Sequence[str]) -> bool:
-        """An entry may have inherited tags of any scope."""
-        for (kind, scope), items in self.groups.copy().items():
-            names = [tag[len(scope) + 1 :] for tag in tags if kind == "tags" and tag.startswith(scope + ":")]
-            if any(name in items or scope in self.overflowed for name in names):
-                return True
+        """An entry may have inherited keys, and tags of any scope. A family counts as soon as an item of any kind is queued."""
+        groups = self.groups.copy()
+        if groups and any(family(tag) == tag for tag in tags) or any(tag in groups.get(KEYS, ()) for tag in tags):
+            return True
+        for (kind, *scopes), items in groups.items():
+            for scope in (it for it in scopes if kind == "tags" and it is not None):
+                names = [tag[len(scope) + 1 :] for tag in tags if tag.startswith(scope + ":")]
+                if any(name in items or scope in self.overflowed for name in names):
+                    return True
         return False
 
     def covers(self, name: str) -> bool:
         """A pattern covers its whole cache. Only the server knows the tags of an entry, so its reply is checked for those."""
         return self.has_key(name) or any(
-            kind == "patterns" and name.startswith(owner) for kind, owner in list(self.groups)
+            kind == "patterns" and name.startswith(owner) for kind, owner, _ in list(self.groups)
         )
 
     def add(self, engine: Member, group: Group, items: Iterable[str], since: Since) -> bool:
@@ -226,10 +231,10 @@ class Backlog:
             self.grown_at = now()
             fits = all(self.insert(engine.author, group, item, since) for item in items)
             if not fits:
-                self.overflowed.add(group.owner)
-                for other in (
-                    [it for it in self.engines if it.scope == group.owner] if group.kind == "tags" else [engine]
-                ):
+                scopes = {group.owner, group.shared_scope} - {None}
+                self.overflowed.update(scopes if group.kind == "tags" else ())
+                in_scopes = [it for it in self.engines if it.scope in scopes or it.shared_scope in scopes]
+                for other in in_scopes if group.kind == "tags" else [engine]:
                     for pattern in other.everything:
                         self.insert(engine.author, Group("patterns", other.prefix), pattern, since, is_forced=True)
         if not fits:
@@ -323,21 +328,10 @@ class Backlog:
     async def send(self, store: Sender, group: Group, items: dict[str, Since]) -> list[str]:
         """Repeats invalidations, and returns those that need no further repetition."""
         if group == KEYS:
-            spared = [name for name, since in items.items() if self.writes.spares(name, since)]
-            # The outcome of a running write decides whether its key is deleted.
-            names = [name for name in items if name not in spared and name not in self.writes.running]
-            replies = await store.send([deletion(name, items[name]) for name in names])
-            # Within a script, a missing right is an ordinary error.
-            self.is_refused = any(
-                isinstance(it, store.exceptions.NoPermissionError)
-                or isinstance(it, Exception)
-                and "ACL failure" in str(it)
-                for it in replies
-            )
-            return spared + [name for name, reply in zip(names, replies) if not isinstance(reply, Exception)]
+            return await self.send_keys(store, items)
         try:
             if group.kind == "tags":
-                await store.delete_tagged(group.owner, list(items))
+                await store.delete_tagged(group, list(items))
             for pattern, since in items.items() if group.kind != "tags" else ():
                 await store.delete_matching(
                     pattern,
@@ -355,6 +349,25 @@ class Backlog:
                 self.sweep_timeout = min(max(2 * self.sweep_timeout, 4), SWEEP_TIMEOUT_MAX) if is_slow else 0
             return []
         return list(items)
+
+    async def send_keys(self, store: Sender, items: dict[str, Since]) -> list[str]:
+        spared = {name for name, since in items.items() if self.writes.spares(name, since)}
+        # The outcome of a running write decides whether its key is deleted.
+        due = [name for name in items if name not in spared and name not in self.writes.running]
+        locks, values = [it for it in due if items[it].expiry], [it for it in due if not items[it].expiry]
+        # A key that has been written since stays, but not the values that were built from its old one.
+        written = [name for name in spared if name not in self.writes.locks]
+        replies = [
+            *await store.send([("EVAL", DELETE_IF_SAME, 1, name, items[name].expiry) for name in locks]),
+            *await store.send_changes(values, False),
+            *await store.send_changes(written, True),
+        ]
+        errors = {name: it for name, it in zip([*locks, *values, *written], replies) if isinstance(it, Exception)}
+        # Within a script, a missing right is an ordinary error.
+        self.is_refused = any(
+            isinstance(it, store.exceptions.NoPermissionError) or "ACL failure" in str(it) for it in errors.values()
+        )
+        return [name for name in [*spared, *due] if name not in errors]
 
 
 backlogs: WeakKeyDictionary[Any, Backlog] = WeakKeyDictionary()

@@ -1,9 +1,12 @@
-"""Runs invalidations at the end of a transaction of Django or SQLAlchemy, even if another hook of that transaction raises."""
+"""Runs invalidations at the end of a transaction of Django or SQLAlchemy, through their public hooks."""
 
 from collections.abc import Callable, Hashable
 from contextlib import ExitStack
 from importlib import import_module
 from typing import Any
+from weakref import WeakKeyDictionary, ref
+
+from ._runtime import now
 
 # A program may keep one application context for ever, and never commit in it.
 EARLY_MAX = 1000
@@ -20,27 +23,6 @@ class Hook:
         if not self.has_run:
             self.has_run = True
             self.work()
-
-
-class Runner:
-    """Wraps the method that runs a connection's hooks. Django drops the hooks after one that raises, such as a task for a broker that is down."""
-
-    def __init__(self, connection: Any) -> None:
-        self.connection, self.run_hooks = connection, connection.run_and_clear_commit_hooks
-
-    def __call__(self) -> None:
-        with ExitStack() as afterwards:
-            for _, hook, *_ in reversed(self.connection.run_on_commit):
-                if isinstance(hook, Hook):
-                    afterwards.callback(hook)
-            self.run_hooks()
-
-
-def on_commit(work: Callable[[], None], using: str | None) -> None:
-    connection = import_module("django.db.transaction").get_connection(using)
-    if not isinstance(connection.run_and_clear_commit_hooks, Runner):
-        connection.run_and_clear_commit_hooks = Runner(connection)
-    connection.on_commit(Hook(work))
 
 
 class Repetitions:
@@ -61,25 +43,68 @@ class Repetitions:
             repeat(items)
 
 
-def after_django(connection: Any) -> Repetitions:
-    """They also run after a rollback, because a load within the transaction may have cached rows that are now gone."""
-    if not hasattr(connection, "_larder_pending"):
-        connection._larder_pending = Repetitions()
+class Transaction:
+    """A hook that stands for one transaction of Django, which drops it at the commit or the rollback.
 
-        def ending(end: Callable[[], None]) -> Callable[[], None]:
-            def run() -> None:
-                try:
-                    end()
-                finally:
-                    # Django refuses to end a transaction within `atomic`.
-                    if not connection.in_atomic_block:
-                        connection._larder_pending.run()
+    It is registered with the first statement, so that it precedes the application's hooks. Django skips the hooks after one that
+    raises, such as a task for a broker that is down.
+    """
 
-            return run
+    def __init__(self) -> None:
+        self.began, self.is_open = now(), True
+        self.repetitions = Repetitions()
+        # The rollback of a savepoint drops its hooks.
+        self.hooks: list[ref[Hook]] = []
 
-        connection.commit, connection.rollback = ending(connection.commit), ending(connection.rollback)
-    pending: Repetitions = connection._larder_pending
-    return pending
+    def __call__(self) -> None:
+        self.is_open = False
+        with ExitStack() as afterwards:
+            for hook in filter(None, (it() for it in reversed(self.hooks))):
+                afterwards.callback(hook)
+            self.repetitions.run()
+
+
+transactions: WeakKeyDictionary[Any, ref[Transaction]] = WeakKeyDictionary()
+
+
+def known_transaction(connection: Any) -> Transaction | None:
+    transaction = transactions[connection]() if connection in transactions else None
+    return transaction if transaction and transaction.is_open and connection.in_atomic_block else None
+
+
+def transaction_of(connection: Any) -> Transaction | None:
+    """The transaction of a `TestCase` does not count, because it never commits, and the test may count its hooks."""
+    blocks = getattr(connection, "atomic_blocks", ())
+    if not blocks or getattr(blocks[0], "_from_testcase", False):
+        return None
+    if not (transaction := known_transaction(connection)):
+        connection.on_commit(transaction := Transaction())
+        transactions[connection] = ref(transaction)
+    return transaction
+
+
+def on_commit(work: Callable[[], None], using: str | None) -> None:
+    connection, hook = import_module("django.db.transaction").get_connection(using), Hook(work)
+    if transaction := transaction_of(connection):
+        transaction.hooks.append(ref(hook))
+    connection.on_commit(hook)
+
+
+def note_statement(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: dict[str, Any]) -> Any:
+    transaction_of(context["connection"])
+    return execute(sql, params, many, context)
+
+
+def watch_connection(connection: Any, **_: object) -> None:
+    # The end of an `execute_wrapper` block removes the last wrapper.
+    if note_statement not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, note_statement)
+
+
+def watch_django(opened: list[Any]) -> None:
+    import_module("django.db.backends.signals").connection_created.connect(watch_connection)
+    for connection in opened:
+        watch_connection(connection)
 
 
 def after_sqlalchemy(session: Any) -> Repetitions:

@@ -16,7 +16,8 @@ from ._options import CacheError
 from ._outage import Outage
 from ._parts import Parts, bequeath, builders
 from ._runtime import now
-from ._store import Entry, Store, scoped_tags
+from ._store import Entry, Store
+from ._tags import TAGS_MAX, fitted, scoped_tags
 
 Key = str | int | UUID
 # Returns the encoded values of the keys that wait in a write-behind queue, or None if that cannot be read.
@@ -24,10 +25,12 @@ Pending = Callable[[Sequence[str]], Awaitable[dict[str, bytes | None] | None]]
 
 
 class Core:
-    def __init__(self, store: Store, prefix: str, limited_with: "Core | None") -> None:
+    def __init__(self, store: Store, prefix: str, limited_with: "Core | None", shared_scope: str | None) -> None:
         """The loads of `limited_with` and of this cache count together for `max_loads`."""
         self.store, self.runtime, self.settings = store, store.runtime, store.settings
         self.prefix, self.scope, self.limited_with = prefix, store.settings.tag_scope or "", limited_with
+        self.shared_scope = None if shared_scope == self.scope else shared_scope
+        store.scopes = {self.scope, self.shared_scope} - {None}
         self.names = Names(self.runtime.client, prefix)
         self.kinds = Kinds(self.settings)
         self.is_closed = False
@@ -59,21 +62,26 @@ class Core:
         return name
 
     def scoped(self, tags: Iterable[str]) -> list[str]:
-        return scoped_tags(self.scope, tags)
+        return scoped_tags((self.scope, self.shared_scope), tags)
 
     def lifetime(self, keys: Iterable[Key], ttl: Ttl | None, stale: Seconds | None) -> Lifetime:
         if ttl is not None:
             return Lifetime(ttl, self.settings.stale if stale is None else stale)
         return self.kinds.lifetime([self.name(it) for it in keys], ttl, stale)
 
-    def with_declared(self, key: Key, name: str, tags: tuple[str, ...], has_own: bool) -> tuple[str, ...] | None:
+    def fitted(self, tags: tuple[str, ...], own: Sequence[str]) -> tuple[str, ...]:
+        """A value keeps its own tags in its own scope, where the libraries of every release invalidate them."""
+        return tags if len(tags) <= TAGS_MAX else fitted(tags, {it for it in own if it.startswith(self.scope + ":")})
+
+    def with_declared(self, key: Key, name: str, tags: tuple[str, ...], own: Sequence[str]) -> tuple[str, ...] | None:
         """Adds the key's declared tags to those of its call. Returns None if the value must not be stored, as its tags are unknown."""
         if not self.kinds.has_tags:
-            return tags
-        if (declared := self.kinds.tags(key, name, has_own)) is None:
+            return self.fitted(tags, own)
+        if (declared := self.kinds.tags(key, name, bool(own))) is None:
             self.store.warn_once(UNKNOWN_TAGS)
             return None
-        return tuple(dict.fromkeys([*tags, *self.scoped(declared)]))
+        scoped = self.scoped(declared)
+        return self.fitted(tuple(dict.fromkeys([*tags, *scoped])), [*own, *scoped])
 
     def crowd(self, name: str) -> Crowd:
         return self.crowds.get(name) or self.crowds.setdefault(name, Crowd())

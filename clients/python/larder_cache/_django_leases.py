@@ -26,9 +26,11 @@ from ._renders import Renders
 from ._requests import KNOWN_OUTAGE
 from ._runtime import Threads, finish, log, now
 from ._store import Store
+from ._tags import shared_scope
 from ._writes import Since
 
 OPTIONS = {
+    "holdoff",
     "max_wait",
     "timeout",
     "request_timeout",
@@ -108,9 +110,12 @@ class Leases(BaseCache):
         pages.counts = values.counts
         rendered = [self._pattern(it, None) for it in ("views.decorators.cache.cache_page.*", "template.cache.*")]
         # No pattern tells cached values from sessions, so those are never emptied.
-        engine = Engine(values, "", [])
+        scope = shared_scope(self.key_prefix + ":")
+        engine = Engine(values, "", [], shared_scope=scope)
         return Engines(
-            engine, Renders(Engine(pages, "", rendered, limited_with=engine)), Reads(values, self._read_shard)
+            engine,
+            Renders(Engine(pages, "", rendered, limited_with=engine, shared_scope=scope)),
+            Reads(values, self._read_shard),
         )
 
     @property
@@ -186,7 +191,7 @@ class Leases(BaseCache):
         except self._engines.values.store.errors as error:
             log.warning(DEFERRED, type(error).__name__, error)
 
-    def _deleting(self, group: Group, items: list[str], delete: Callable[[], Any]) -> Any:
+    def _deleting(self, group: Group, items: list[str], delete: Callable[[], Any], may_be_parts: bool = False) -> Any:
         """Runs a deletion, and has it repeated after a failure and at the end of a transaction. A lock is released only while it is the same one."""
         engine = self._engines.values
         writes = engine.store.backlog.writes
@@ -198,7 +203,12 @@ class Leases(BaseCache):
                 if self._ignores_errors():
                     return None
                 raise engine.store.exceptions.ConnectionError(KNOWN_OUTAGE)
-            result = self._insisting(items, delete) if group == KEYS and items and not locks else delete()
+            if may_be_parts and repeated and not locks:
+                result = self._changing(items)
+            else:
+                result = self._insisting(items, delete) if group == KEYS and items and not locks else delete()
+                if may_be_parts and repeated and result is not None and self._changing(repeated, keeps=True) is None:
+                    result = None
             return result
         finally:
             # With IGNORE_EXCEPTIONS, a failure returns None.
@@ -218,6 +228,19 @@ class Leases(BaseCache):
             if own.expiry:
                 backlog.add(engine, KEYS, [name], own)
 
+    def _changing(self, names: list[str], keeps: bool = False) -> int | None:
+        """Deletes the pages and values that were built from keys, and the keys themselves unless it `keeps` them."""
+        engine = self._engines.values
+        try:
+            return finish(engine.store.delete(names, keeps))
+        except engine.store.errors as error:
+            if not self._ignores_errors():
+                raise
+            engine.store.warn("A deletion failed, and IGNORE_EXCEPTIONS is set", error)
+            return None
+        finally:
+            engine.forget(KEYS, names)
+
     def _insisting(self, names: list[str], delete: Callable[[], Any]) -> Any:
         """Lets a deletion outlast a failover. An error in a signal handler would roll its save back."""
         store, began = self._engines.values.store, now()
@@ -233,7 +256,7 @@ class Leases(BaseCache):
             failure = error
         try:
             if now() < began + store.settings.deletion_timeout:
-                return finish(store.delete(names, began))
+                return finish(store.unlink(names, began))
             store.note(ONLY_SHARD, began, failure)
             raise failure
         except store.errors:
@@ -264,7 +287,11 @@ class Leases(BaseCache):
     def delete(self, key: Any, version: int | None = None, *args: Any, **options: Any) -> Any:
         delete = partial(super().delete, key, version, *args, **options)
         # With further arguments of django-redis, the key is another cache's, or the request is part of a pipeline.
-        return delete() if any([*args, *options.values()]) else self._deleting(KEYS, [self._name(key, version)], delete)
+        if any([*args, *options.values()]):
+            return delete()
+        # A logout must not depend on the other shards.
+        deleted = self._deleting(KEYS, [self._name(key, version)], delete, may_be_parts=not is_session(key))
+        return None if deleted is None else bool(deleted)
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None, *args: Any, **options: Any) -> Any:
         keys = list(keys)
@@ -272,7 +299,7 @@ class Leases(BaseCache):
         return (
             delete()
             if any([*args, *options.values()])
-            else self._deleting(KEYS, [self._name(it, version) for it in keys], delete)
+            else self._deleting(KEYS, [self._name(it, version) for it in keys], delete, may_be_parts=True)
         )
 
     def delete_pattern(self, pattern: str, *args: Any, **options: Any) -> Any:

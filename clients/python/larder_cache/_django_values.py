@@ -8,7 +8,7 @@ import math
 import os
 import pickle
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from importlib import import_module
 from typing import Any
@@ -18,6 +18,7 @@ from redis.exceptions import NoPermissionError, ResponseError
 
 from ._globs import escaped
 from ._lifetime import Terms
+from ._parts import Parts, builders
 from ._requests import is_unknown, says
 from ._runtime import Command, now
 from ._store import ENTRY_MAGIC, Entry, Store, millis
@@ -39,7 +40,7 @@ class PlainValues(Store):
         return self.backlog.has_key(name)
 
     def hides(self, name: str) -> bool:
-        return bool(self.backlog.hidden) and self.backlog.hides(name, None)
+        return bool(self.backlog.hidden) and self.backlog.hides(name, ())
 
     async def read_one(self, name: str, has_tags: bool, takes_stale: bool) -> Entry:
         if self.backlog.groups or self.backlog.hidden or self.breaker.streaks:
@@ -52,6 +53,9 @@ class PlainValues(Store):
 
     async def read_value(self, name: str, shares: bool) -> Entry:
         sent = now()
+        if builders() and sent >= max(self.plain_until, self.old_until):
+            # With PART, the reply has a plain value too.
+            return await self.take_lease(name, shares)
         [data] = await self.send([("GET", name)])
         if isinstance(data, Exception):
             return self.failed(data)
@@ -64,10 +68,16 @@ class PlainValues(Store):
         [reply] = await self.ask_entries([name], self.read_options(shares), shares)
         if is_unknown(reply):
             self.fall_back()
-            return Entry("miss", sent)
+            return await self.read_value(name, shares)
         if says(reply, "not a cache entry"):  # The value has just arrived.
             return Entry("busy")
+        if type(reply) is list and reply[0] == b"plain":
+            return (self.hit(sent, reply[1], None) or await self.discard(name)) if is_value(reply[1]) else Entry("busy")
         return await self.entry_of(name, reply, False, sent)
+
+    def tags_to_store(self, own: Sequence[str], parts: Parts, entries: Iterable[Entry]) -> list[str]:
+        """The keys of its parts alone do not make a value an entry, which `get` could not read."""
+        return super().tags_to_store(own, parts, entries) if own or parts.inherited - parts.keys else []
 
     def encode(self, value: Any) -> bytes:
         data: object = self.settings.codec.dumps(value)

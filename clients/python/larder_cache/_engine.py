@@ -18,20 +18,20 @@ from weakref import WeakSet
 from ._backlog import KEYS, Author, Group, backlogs
 from ._changes import changes
 from ._core import Core, Key
-from ._frameworks import django_transaction, is_in_transaction, open_transactions
+from ._frameworks import django_transaction, is_in_transaction, open_transactions, watch_transactions
 from ._globs import escaped
 from ._lifetime import Lifetime, Seconds, Ttl
 from ._loading import TOO_LATE, Call, checked_tags
 from ._local import Local, tag_changes
 from ._miss import Miss, load_first
 from ._options import CacheError, CacheTimeout
-from ._parts import Parts, builders
+from ._parts import Parts, bequeath_keys, builders
 from ._refreshes import Refreshes
 from ._replicas import Replicas
 from ._requests import KNOWN_OUTAGE
 from ._runtime import Command, Threads, Work, finish, log, now
-from ._sessions import watch_sessions
 from ._store import Entry, Outcome, Store, TagsOf, refuse_shared
+from ._tags import tag_of_key, with_families
 from ._writes import Since
 
 NewCall = Callable[[list[Any]], Call]
@@ -44,6 +44,8 @@ DEFERRED = "An invalidation at the end of a transaction failed, and is repeated 
 class Flight:
     """A shared request. If it ends without an entry, a waiter takes over."""
 
+    # The server learns from the request that the value becomes part of another.
+    is_part: bool
     event: Any = None
     entry: Entry | None = None
 
@@ -56,15 +58,16 @@ class Engine(Core):
         everything: Sequence[str],
         replicas: Store | None = None,
         limited_with: Core | None = None,
+        shared_scope: str | None = None,
     ) -> None:
         """The patterns `everything` empty the cache if the backlog of failed invalidations overflows."""
-        super().__init__(store, prefix, limited_with)
+        super().__init__(store, prefix, limited_with, shared_scope)
         self.everything = everything
         self.author = Author(f"the cache {prefix[:-1]!r}" if prefix else "Django's cache")
         self.replicas = Replicas(replicas, store, self.scope) if replicas else None
         store.backlog.join(self)
         engines.add(self)
-        watch_sessions()
+        watch_transactions()
 
     def reset(self) -> None:
         super().reset()
@@ -118,6 +121,7 @@ class Engine(Core):
     async def peek(self, key: Key, default: Any) -> Any:
         self.check_open()
         name = self.name(key)
+        bequeath_keys([name])
         if not self.store.hides(name):
             if self.local and (kept := await self.kept(self.local, name, math.inf)):
                 self.store.count("hits")
@@ -136,6 +140,8 @@ class Engine(Core):
     async def get(self, key: Key, call: Call) -> Any:
         self.check_open()
         name = self.name(key)
+        if is_part := bool(builders()):
+            bequeath_keys([name])
         if self.store.backlog.hidden and self.store.hides(name):
             return (await self.load_aside(call, {name: key}))[name]
         if self.local and (kept := await self.kept(self.local, name, call.lifetime.ttl)):
@@ -149,8 +155,8 @@ class Engine(Core):
                 return (await self.miss(call, {name: key}, {name: Entry("down")}))[name]
             with self.lock:
                 flight = self.flights.get(name)
-                if flight is None:
-                    flight = self.flights[name] = Flight()
+                if flight is None or is_part and not flight.is_part:
+                    flight = self.flights[name] = Flight(is_part)
                     break
                 flight.event = flight.event or self.runtime.event()
             if not await self.runtime.wait(flight.event, call.deadline):
@@ -193,6 +199,8 @@ class Engine(Core):
         names = {key: self.name(key) for key in keys}
         by_name = {name: key for key, name in names.items()}
         values, unserved = {}, {}
+        if builders():
+            bequeath_keys(by_name)
         if not call.is_warming:
             if hidden := {name: key for name, key in by_name.items() if self.store.hides(name)}:
                 values = await self.load_aside(call, hidden)
@@ -335,8 +343,9 @@ class Engine(Core):
                 del self.flights[name]
 
     def tags_of(self, keys: dict[str, Any], own: Sequence[str], inherited: Iterable[str] = ()) -> TagsOf:
-        common = tuple(dict.fromkeys([*self.scoped(checked_tags(own)), *inherited]))
-        return lambda name: self.with_declared(keys[name], name, common, bool(own))
+        scoped = self.scoped(checked_tags(own))
+        common = tuple(dict.fromkeys([*scoped, *inherited]))
+        return lambda name: self.with_declared(keys[name], name, common, scoped)
 
     async def put(self, values: Mapping[Any, Any], ttl: Ttl | None, stale: Seconds | None, tags: Sequence[str]) -> None:
         self.check_open()
@@ -423,8 +432,9 @@ class Engine(Core):
         self.check_open()
         # A tag that is too long must not reach the backlog.
         self.scoped(tags)
-        self.repeat_after_transactions(Group("tags", self.scope), tags)
-        await self.invalidating(self.store.delete_tagged(self.scope, tags), Group("tags", self.scope), tags)
+        group = Group("tags", self.scope, self.shared_scope)
+        self.repeat_after_transactions(group, tags)
+        await self.invalidating(self.store.delete_tagged(group, tags), group, tags)
 
     async def invalidate_matching(self, pattern: str) -> None:
         self.check_open()
@@ -522,9 +532,11 @@ class Engine(Core):
                 self.flights.pop(name, None)
             for name in names or ():
                 self.crowds.pop(name, None)
+        if group.kind in ("tags", "keys"):
+            tags = with_families(self.scoped(items) if names is None else [tag_of_key(it) for it in names])
+            tag_changes.note(tags)
+            changes.note("tag", tags)
         if group.kind == "tags":
-            tag_changes.note(self.scoped(items))
-            changes.note("tag", self.scoped(items))
             changes.note("scope", [self.scope])
         else:
             changes.note(*(("key", items) if group == KEYS else ("prefix", [self.prefix])))

@@ -10,9 +10,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from contextvars import Context, copy_context
 from typing import Any, TypeVar
+from weakref import ref
 
-from ._commits import Repetitions, after_django, after_sqlalchemy
-from ._sessions import open_sessions
+from ._commits import Repetitions, after_sqlalchemy, known_transaction, transaction_of, watch_connection, watch_django
+from ._runtime import now
+from ._sessions import open_sessions, session_beginnings, watch_sessions
 
 # With these variables, a refresh would be part of its caller's load, or would use the thread of its caller's request.
 CALLERS_OWN = {"larder_cache.load", "larder_cache.parts", "thread_sensitive_context", "deadlock_context"}
@@ -64,7 +66,7 @@ def flask_session() -> Any:
 
 @probe
 def django_repetitions() -> list[Repetitions]:
-    return [after_django(it) for it in opened_connections() if it.in_atomic_block or not it.autocommit]
+    return [it.repetitions for it in map(transaction_of, opened_connections()) if it]
 
 
 @probe
@@ -81,8 +83,12 @@ def open_transactions(has_threads: bool) -> list[Repetitions]:
 def django_transaction() -> Callable[[], bool] | None:
     """Returns a function that tells whether this thread's transaction is still open. The one around a `TestCase` does not count."""
     opened = opened_connections()
+    # These tell this transaction from the next one.
+    known = [ref(it) for it in map(transaction_of, opened) if it]
 
     def is_open() -> bool:
+        if known:
+            return any(it and it.is_open for it in (reference() for reference in known))
         return any(not getattr(block, "_from_testcase", False) for it in opened for block in it.atomic_blocks)
 
     return is_open if is_open() else None
@@ -92,6 +98,28 @@ def django_transaction() -> Callable[[], bool] | None:
 def is_in_transaction() -> bool:
     is_manual = any(not it.autocommit and not it.in_atomic_block for it in opened_connections())
     return bool(is_manual or django_transaction() or (session := flask_session()) and session.in_transaction())
+
+
+@probe
+def watch_transactions() -> None:
+    watch_sessions()
+    if django_connections():
+        watch_django(opened_connections())
+
+
+@probe
+def transaction_beginnings() -> list[float]:
+    connections = opened_connections()
+    # Another thread may have opened its connection before the first cache.
+    for connection in connections:
+        watch_connection(connection)
+    return [*session_beginnings(), *(it.began for it in map(known_transaction, connections) if it)]
+
+
+def transaction_age() -> float:
+    """For how long the oldest transaction of this thread or task has been open. It may still see the rows of its start."""
+    beginnings = transaction_beginnings()
+    return now() - min(beginnings) if beginnings else 0
 
 
 def refresh_context() -> Context:

@@ -17,6 +17,8 @@ class Terms(NamedTuple):
     ttl: float
     stale: float
     tags: tuple[str, ...]
+    # The options that say how far the source of a loaded value may lag behind an invalidation.
+    lag: tuple[Any, ...] = ()
 
 
 def seconds(time: Any, name: str) -> float:
@@ -39,7 +41,7 @@ class Lifetime:
         if not (self.ttl > 0 and self.stale >= 0):
             raise ValueError("ttl must be above 0, and stale at least 0")
 
-    def of(self, value: Any, tags: tuple[str, ...]) -> Terms | None:
+    def of(self, value: Any, tags: tuple[str, ...], lag: tuple[Any, ...] = ()) -> Terms | None:
         """Returns None for a value that must not be stored."""
         ttl = self.ttl
         if self.choose:
@@ -47,4 +49,4 @@ class Lifetime:
             if not ttl < math.inf:
                 raise ValueError("the function 'ttl' must return a finite time, or 0 for a value that is not stored")
         # A time that is computed from an expiry date may already be over.
-        return Terms(ttl, self.stale, tags) if ttl > 0 else None
+        return Terms(ttl, self.stale, tags, lag) if ttl > 0 else None

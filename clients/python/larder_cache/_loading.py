@@ -8,7 +8,7 @@ from typing import Any
 
 from ._core import Core
 from ._crowd import Crowd, Running
-from ._frameworks import as_request
+from ._frameworks import as_request, transaction_age
 from ._lifetime import Lifetime, Terms
 from ._options import CacheTimeout
 from ._parts import Parts, builders
@@ -71,6 +71,7 @@ class Load:
         self.renewal: Any = None
         created = now()
         self.waited = created - call.began
+        self.age = transaction_age()
         self.permits = engine.fallback_loads
         self.has_permit = False
         self.slots = (engine.limited_with or engine).load_slots
@@ -270,10 +271,12 @@ class Load:
         call, store = self.call, self.store
         own_tags = self.engine.scoped(self.parts.own) if self.parts.own else []
         common = (
-            tuple(store.tags_to_store(own_tags, self.parts.inherited, self.entries.values()))
+            tuple(store.tags_to_store(own_tags, self.parts, self.entries.values()))
             if own_tags or self.parts.inherited
             else ()
         )
+        # A refresh in the background has a transaction of its own.
+        lag = store.lag_options(0 if self.is_background else self.age, not call.is_warming)
         loaded: dict[str, Entry] = {}
         storable: dict[str, Entry] = {}
         declined: dict[str, Entry] = {}
@@ -281,10 +284,10 @@ class Load:
         terms: dict[str, Terms] = {}
         for name, old in self.entries.items():
             data = store.encode(values[name])
-            tags = self.engine.with_declared(self.keys[name], name, common, bool(own_tags))
+            tags = self.engine.with_declared(self.keys[name], name, common, own_tags)
             entry = loaded[name] = Entry("hit", began, data, old.token, store.decode(data), lease=old.lease)
             entry.tags = [*(tags or common), *self.parts.inherited]
-            chosen = call.lifetime.of(values[name], tags or ())
+            chosen = call.lifetime.of(values[name], tags or (), lag)
             entry.fresh_until = now() + chosen.ttl if chosen else -math.inf
             if not chosen or tags is None or not store.accepts_tags(tags):
                 declined[name] = old

@@ -17,7 +17,17 @@ from ._lifetime import Lifetime, Seconds, Ttl, seconds
 KeyTags = Sequence[str] | Callable[[Any], Sequence[str]]
 MAX_WAIT = 2
 REQUEST_TIMEOUT = 2
-TIMES = ("max_wait", "timeout", "request_timeout", "lease", "max_load_time", "refresh_pause", "local_ttl", "outage_ttl")
+TIMES = (
+    "holdoff",
+    "max_wait",
+    "timeout",
+    "request_timeout",
+    "lease",
+    "max_load_time",
+    "refresh_pause",
+    "local_ttl",
+    "outage_ttl",
+)
 
 
 class CacheError(Exception):
@@ -40,6 +50,7 @@ class Options(TypedDict, total=False):
     tags: KeyTags
     codec: Codec
     tag_scope: str
+    holdoff: Seconds
     max_wait: Seconds
     timeout: Seconds
     request_timeout: Seconds
@@ -67,6 +78,7 @@ class Settings:
     tags: KeyTags = ()
     codec: Codec = field(default_factory=DefaultCodec)
     tag_scope: str | None = None
+    holdoff: float = 5
     max_wait: float = MAX_WAIT
     timeout: float = 30
     request_timeout: float = REQUEST_TIMEOUT
@@ -109,6 +121,8 @@ class Settings:
                 raise ValueError(f"{name} must be above 0")
         if self.lease > 3600 or not 0 <= self.jitter <= 1 or self.local_ttl < 0:
             raise ValueError("lease must be at most 3600, jitter from 0 to 1, and local_ttl at least 0")
+        if not 0 <= self.holdoff <= 3600:
+            raise ValueError("holdoff must be from 0 to 3600")
         if not (self.refresh_pause >= 0 and self.outage_ttl >= 0):
             raise ValueError("refresh_pause and outage_ttl must be at least 0")
         if self.max_loads is not None and not self.max_loads >= 1:

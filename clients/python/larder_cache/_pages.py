@@ -29,6 +29,7 @@ from django.utils.cache import (
 )
 from django.views.decorators.cache import cache_page as plain_cache_page
 
+from ._frameworks import transaction_age
 from ._inputs import AUTHORIZATION, NOBODY, USER, Inputs
 from ._parts import Parts, bequeath
 from ._runtime import finish, log, now
@@ -138,6 +139,7 @@ class Visit:
         self.cache = caches[verdict.cache_alias]
         self.renders, self.name, self.entry = self.cache.renders, "", Entry("down")
         self.key, self.has_ended, self.began = "", False, now()
+        self.age = transaction_age()
         # The keys that led to this request's own, with what their pages vary on.
         self.path: dict[str, list[str]] = {}
         self.outer: tuple[Visit, ...] = getattr(self.request, "_larder_visits", ())
@@ -347,7 +349,7 @@ class Visit:
                 dict.fromkeys([*verdict.headers, *used, *([] if is_public else [AUTHORIZATION, USER]), STAMPED + stamp])
             )
             page = (names, variant(self.inputs, names), time.time(), response)
-            finish(self.renders.write(self.name, self.entry, page, verdict.ttl, self.stale, self.parts))
+            finish(self.renders.write(self.name, self.entry, page, verdict.ttl, self.stale, self.parts, self.age))
             finish(self.renders.put_signposts(self.path, verdict.ttl + self.stale))
         else:
             finish(

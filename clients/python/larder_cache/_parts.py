@@ -1,7 +1,9 @@
-"""Collects the tags of a value or a page while it is being built, so that it inherits those of the cached values that it reads."""
+"""Collects the tags of a value or a page while it is being built, so that it inherits the keys and tags of what it reads."""
 
 from collections.abc import Iterable
 from contextvars import ContextVar
+
+from ._tags import tag_of_key
 
 
 class Parts:
@@ -10,6 +12,8 @@ class Parts:
     def __init__(self, own: Iterable[str]) -> None:
         self.own = list(own)
         self.inherited: set[str] = set()
+        # Those of the inherited tags that stand for keys.
+        self.keys: set[str] = set()
         self.is_open = False
 
     def __enter__(self) -> None:
@@ -35,6 +39,14 @@ def builders() -> tuple[Parts, ...]:
 def bequeath(tags: Iterable[str]) -> None:
     for parts in builders():
         parts.inherited.update(tags)
+
+
+def bequeath_keys(names: Iterable[str]) -> None:
+    """Precedes a read, because even a miss or an error may shape the outer value."""
+    tags = set(map(tag_of_key, names))
+    for parts in builders():
+        parts.keys |= tags
+        parts.inherited |= tags
 
 
 def add_tags(*tags: str) -> None:

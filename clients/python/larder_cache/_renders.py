@@ -84,14 +84,16 @@ class Renders:
             self.claims[name, entry.lease] = now() + self.engine.settings.pause_after(started + 1), started + 1
             return True
 
-    async def write(self, name: str, entry: Entry, value: Any, ttl: float, stale: float, parts: Parts) -> None:
-        scoped = self.store.tags_to_store(self.engine.scoped(parts.own), parts.inherited, [entry])
+    async def write(
+        self, name: str, entry: Entry, value: Any, ttl: float, stale: float, parts: Parts, age: float
+    ) -> None:
+        own = self.engine.scoped(parts.own)
+        scoped = self.engine.fitted(tuple(self.store.tags_to_store(own, parts, [entry])), own)
         if not self.store.accepts_tags(scoped):
             await self.decline(name, entry)
         elif entry.token or entry.state == "miss":
-            await self.store.write(
-                {name: replace(entry, data=self.store.encode(value))}, {name: Terms(ttl, stale, tuple(scoped))}
-            )
+            terms = Terms(ttl, stale, scoped, self.store.lag_options(age, True))
+            await self.store.write({name: replace(entry, data=self.store.encode(value))}, {name: terms})
 
     async def decline(self, name: str, entry: Entry, is_gone: bool = False, has_failed: bool = False) -> None:
         """Ends a render that stores no page. A stale page stays in service, unless it `is_gone`."""

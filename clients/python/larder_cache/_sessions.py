@@ -6,8 +6,12 @@ import threading
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from ._runtime import now
+
 # The thread or task that has last used each session with an open transaction.
 users: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
+# When each of those transactions began.
+beginnings: WeakKeyDictionary[Any, float] = WeakKeyDictionary()
 watched: set[type] = set()
 
 
@@ -22,11 +26,13 @@ def caller() -> int:
 
 def note_use(session: Any, *_: object) -> None:
     users[session] = caller()
+    beginnings.setdefault(session, now())
 
 
 def note_end(session: Any, transaction: Any) -> None:
     if not transaction.parent:
         users.pop(session, None)
+        beginnings.pop(session, None)
 
 
 def watch_sessions() -> None:
@@ -48,3 +54,8 @@ def open_sessions() -> list[Any]:
     # Unlike the items, the list of references can be taken while other threads change the dictionary.
     sessions = [it() for it in users.keyrefs()]
     return [it for it in sessions if it is not None and users.get(it) == own and it.in_transaction()]
+
+
+def session_beginnings() -> list[float]:
+    watch_sessions()
+    return [began for it in open_sessions() if (began := beginnings.get(it))] if users else []

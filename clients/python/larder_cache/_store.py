@@ -1,7 +1,7 @@
 """The commands for Larder, the fallback for other servers, and the meaning of their errors."""
 
 import math
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
@@ -9,14 +9,16 @@ from importlib.util import find_spec
 from itertools import chain
 from typing import Any, Literal
 
+from ._backlog import Group
 from ._codecs import TypedJson
 from ._connections import ask_patiently, is_in_memory
 from ._lifetime import Lifetime, Terms
 from ._options import CacheError, Settings, TagsUnsupported
 from ._orphans import Orphan, Orphans
-from ._parts import builders
+from ._parts import Parts, builders
 from ._requests import Requests, is_unknown, says
 from ._runtime import Command, Tasks, Threads, log, now
+from ._tags import TAGS_MAX, family, scoped_tags, with_families
 
 COUNTERS = (
     "hits",
@@ -37,7 +39,7 @@ ENTRY_MAGIC = b"L\x01"
 PLAIN_ABSENT = b"\0absent"
 PROBE_INTERVAL = 5
 WARNING_INTERVAL = 10
-TAGS_MAX = 1024
+AGE_MAX = 3600
 SERVER_LEASE = 10
 RESTS_MAX = 10_000
 # One command with more keys would hold the server up for other clients.
@@ -58,6 +60,10 @@ return stored"""
 SHARED = "cannot be merged between regions"
 OTHER_FORMAT = ("not a cache entry", "larder-client", "entry is damaged")
 NO_TAGS = "tags need Larder on every node"
+# What a server of release 0.8 says to the options PART, AGE and HOLDOFF.
+OLD_SERVER = "syntax error"
+NO_CHANGES = "The user may not run CACHE.CHANGED, so the invalidation of a key does not reach the values that were built from it."
+CONFINED = "The user may invalidate only the tags of this cache, so those of other caches stay. Set 'tag_scope' if that is intended."
 # Gives the tags of a key with their scopes, or None if they are unknown.
 TagsOf = Callable[[str], tuple[str, ...] | None]
 # What has become of a loaded value. The server refuses it if its lease has ended.
@@ -114,13 +120,6 @@ def decompress(packed: bytes) -> bytes:
     return data
 
 
-def scoped_tags(scope: str, tags: Iterable[str]) -> list[str]:
-    names = [scope + ":" + tag for tag in dict.fromkeys(tags)]
-    if any(len(name.encode()) > 255 for name in names):
-        raise ValueError("a tag with its scope may have at most 255 bytes")
-    return names
-
-
 def lacks_details(reply: Any) -> bool:
     """Only the details tell whether the record of an absent value is stale. With a token, it counts as stale."""
     return type(reply) is list and reply[0] == b"absent" and not reply[2]
@@ -138,6 +137,10 @@ class Store(Requests):
         super().__init__(runtime, settings)
         self.lease: Command = () if settings.lease == SERVER_LEASE else ("LEASE", millis(settings.lease))
         self.plain_until = self.quiet_until = -math.inf
+        # Until these times, the server counts as one of release 0.8, and the user as confined to its cache's own scope.
+        self.old_until = self.confined_until = -math.inf
+        # Those of its cache's tags.
+        self.scopes: Collection[str | None] = ()
         # A cluster's node takes only the keys of one slot in a command.
         self.unbatched_until = math.inf if self.is_cluster or is_in_memory(runtime.client) else -math.inf
         self.compress_above = None if is_in_memory(runtime.client) else settings.compress_above
@@ -194,7 +197,7 @@ class Store(Requests):
 
     def hides(self, name: str) -> bool:
         """Whether this thread's transaction has invalidated the entry."""
-        return bool(self.backlog.hidden) and self.backlog.hides(name, self.settings.tag_scope)
+        return bool(self.backlog.hidden) and self.backlog.hides(name, self.scopes)
 
     def bypasses(self, name: str) -> bool:
         if self.hides(name):
@@ -239,13 +242,19 @@ class Store(Requests):
 
         The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process.
         """
-        has_details = True
-        if shares or self.keeps_copies or self.backlog.groups or builders():
+        has_details, is_part, plain_options = True, bool(builders()) and now() >= self.old_until, options
+        if is_part:
+            options = (*options, *DETAILS, "PART")
+        elif shares or self.keeps_copies or self.backlog.groups or builders():
             options = (*options, *DETAILS, "WITHTAGS")
         elif has_details := self.wants_details:
             options = (*options, *DETAILS)
         replies = await self.send_batch("CACHE.MGET", [(it,) for it in names], options) if len(names) > 1 else None
         replies = replies or await self.send([("CACHE.GET", name, *options) for name in names])
+        if is_part and (again := [at for at, it in enumerate(replies) if says(it, OLD_SERVER)]):
+            self.old_until = now() + PROBE_INTERVAL
+            for at, reply in zip(again, await self.ask_entries([names[at] for at in again], plain_options, shares)):
+                replies[at] = reply
         if not has_details and (again := [at for at, it in enumerate(replies) if lacks_details(it)]):
             self.wants_details = True
             for at, reply in zip(again, await self.ask_entries([names[at] for at in again], options)):
@@ -328,6 +337,8 @@ class Store(Requests):
         state, value, token, *lease = reply
         if state == b"miss":
             return Entry("miss", sent, None, token)
+        if state == b"plain":
+            return await self.discard(name)
         if state != b"busy":
             entry = self.hit(sent, value, token, state) or await self.discard(name)
         else:
@@ -355,7 +366,7 @@ class Store(Requests):
             return (await self.read_plain([name]))[0]
         if isinstance(reply, Exception):
             return Entry("miss", sent) if says(reply, *OTHER_FORMAT) else self.failed(reply)
-        entry = reply[0] != b"miss" and self.hit(sent, reply[1], None, reply[0]) or Entry("miss", sent)
+        entry = reply[0] not in (b"miss", b"plain") and self.hit(sent, reply[1], None, reply[0]) or Entry("miss", sent)
         if entry.tags and self.backlog.has_any_tag(entry.tags):
             self.warn_of_bypass()
             return Entry("down", tags=entry.tags)
@@ -458,10 +469,16 @@ class Store(Requests):
         self.warn("The cache is unavailable, so reads go to the loader", error)
         return Entry("down")
 
-    def tags_to_store(self, own: Sequence[str], inherited: Iterable[str], entries: Iterable[Entry]) -> list[str]:
+    def tags_to_store(self, own: Sequence[str], parts: Parts, entries: Iterable[Entry]) -> list[str]:
         """A server without tags cannot have stored the tagged parts, so those lie elsewhere and are out of reach."""
         has_tags = any(entry.token for entry in entries)
-        return list(dict.fromkeys([*own, *inherited])) if has_tags else list(own)
+        return list(dict.fromkeys([*own, *parts.inherited])) if has_tags else list(own)
+
+    def lag_options(self, age: float, holds_off: bool) -> Command:
+        """`age` is that of the transaction in which the load has begun."""
+        holdoff = self.settings.holdoff if holds_off else 0
+        options: Command = (b"HOLDOFF", millis(holdoff)) if holdoff else ()
+        return (*options, b"AGE", millis(min(age, AGE_MAX))) if age else options
 
     def accepts_tags(self, tags: Sequence[str]) -> bool:
         if len(tags) > TAGS_MAX:
@@ -488,10 +505,12 @@ class Store(Requests):
         return self.compress_above is not None and len(data or b"") > self.compress_above
 
     def store_options(self, terms: Terms, is_absent: bool) -> Command:
-        ttl, stale, tags = terms
+        ttl, stale, tags, lag = terms
         options: Command = (b"TTL", millis(ttl), b"JITTER", round(self.settings.jitter * 100))
         if stale:
             options += ("STALE", millis(stale))
+        if lag and now() >= self.old_until:
+            options += lag
         if is_absent:
             options += ("ABSENT",)
         return (*options, "TAGS", len(tags), *tags) if tags else options
@@ -512,13 +531,14 @@ class Store(Requests):
             for name, time in began.items():
                 self.backlog.writes.end(name, time, name in stored)
             await self.delete([name for name in values if name not in stored])
+        await self.delete(list(stored), keeps=True)
 
     async def try_put(self, values: dict[str, tuple[bytes | None, Terms]], condition: Command) -> set[str]:
         """Returns the keys that have no older value any more. The server sees to that if it refuses a condition."""
         commands = {name: self.set_command(name, *it, condition) for name, it in values.items()}
         replies = dict(zip(commands, await self.send(list(commands.values()))))
         again = {name: commands[name] for name, reply in replies.items() if says(reply, *OTHER_FORMAT, "WRONGTYPE")}
-        await self.delete(list(again))
+        await self.unlink(list(again))
         if any(map(is_unknown, replies.values())):
             again = {
                 name: self.write_command(name, Entry("miss", data=data), terms)
@@ -541,6 +561,11 @@ class Store(Requests):
         if singles := [name for name in entries if name not in replies]:
             commands = [self.write_command(name, entries[name], terms[name]) for name in singles]
             replies.update(zip(singles, await self.send(commands)))
+        if again := [name for name, reply in replies.items() if says(reply, OLD_SERVER)]:
+            self.old_until = now() + PROBE_INTERVAL
+            replies.update(
+                zip(again, await self.send([self.write_command(it, entries[it], terms[it]) for it in again]))
+            )
         outcomes: dict[str, Outcome] = dict.fromkeys(entries, "stored")
         for name, entry in entries.items():
             reply = replies[name]
@@ -593,13 +618,40 @@ class Store(Requests):
                     self.warn("A lease was not extended", reply)
             await self.runtime.wait(loaded, now() + lease / 3)
 
-    async def delete(self, names: Sequence[str], began: float | None = None) -> int:
-        """Returns the number of deleted keys. `began` is the start of an attempt by other means."""
+    async def send_changes(self, names: Sequence[str], keeps: bool, patience: float | None = None) -> list[Any]:
+        """Sends CACHE.CHANGED, or DEL where the server or the user lacks that. With `keeps`, only the outer values go."""
+        replies: dict[str, Any] = {}
+        if now() >= self.plain_until:
+            commands = [("CACHE.CHANGED", it, *["KEEP"] * keeps, "TAG", family(it)) for it in names]
+            replies = dict(zip(names, await self.send(commands, patience)))
+        forbidden = [name for name, it in replies.items() if isinstance(it, self.exceptions.NoPermissionError)]
+        lacking = [it for it in names if it not in replies or is_unknown(replies[it]) or says(replies[it], "MIXED")]
+        again = [*forbidden, *lacking]
+        replies.update(
+            zip(again, [0] * len(again) if keeps else await self.send([("DEL", it) for it in again], patience))
+        )
+        if any(not isinstance(replies[name], Exception) for name in forbidden):
+            self.warn_once(NO_CHANGES)
+        return [replies[name] for name in names]
+
+    async def delete(self, names: Sequence[str], keeps: bool = False) -> int:
+        """Invalidates keys, and the values that were built from them. Returns the number of deleted keys."""
+        return await self.insist_on_each(list(dict.fromkeys(names)), partial(self.send_changes, keeps=keeps))
+
+    async def unlink(self, names: Sequence[str], began: float | None = None) -> int:
+        """Deletes only the keys themselves. `began` is the start of an attempt by other means."""
+        return await self.insist_on_each(
+            names, lambda left, patience: self.send([("DEL", it) for it in left], patience), began
+        )
+
+    async def insist_on_each(
+        self, names: Sequence[str], send: Callable[..., Awaitable[list[Any]]], began: float | None = None
+    ) -> int:
         left, count = list(names), 0
 
         async def attempt() -> int:
             nonlocal left, count
-            replies = await self.send([("DEL", name) for name in left], self.settings.deletion_timeout)
+            replies = await send(left, patience=self.settings.deletion_timeout)
             count += sum(it for it in replies if not isinstance(it, Exception))
             left = [name for name, reply in zip(left, replies) if isinstance(reply, Exception)]
             if left:
@@ -608,10 +660,21 @@ class Store(Requests):
 
         return await self.insist(attempt, began)
 
-    async def delete_tagged(self, scope: str, names: Sequence[str]) -> None:
-        tags = scoped_tags(scope, names)
+    async def delete_tagged(self, group: Group, names: Sequence[str]) -> None:
+        is_wide = group.shared_scope is not None and now() >= self.confined_until
+        try:
+            await self.delete_in_scopes([group.owner, group.shared_scope if is_wide else None], names)
+        except self.exceptions.NoPermissionError:
+            if not is_wide:
+                raise
+            await self.delete_in_scopes([group.owner], names)
+            self.confined_until = now() + PROBE_INTERVAL
+            self.warn_once(CONFINED)
+
+    async def delete_in_scopes(self, scopes: Sequence[str | None], names: Sequence[str]) -> None:
+        tags = with_families(scoped_tags(scopes, names))
         # These keys are the stamps of the Rust client's tags.
-        await self.delete([f"{scope}\0tag:{name}" for name in names])
+        await self.unlink([f"{scopes[0]}\0tag:{name}" for name in names])
         # A load that begins during the first pass may read an entry that the pass has yet to delete.
         for start in 2 * list(range(0, len(tags), TAGS_MAX)):
             if await self.invalidate("TAGS", *tags[start : start + TAGS_MAX]) is None:
@@ -656,7 +719,7 @@ class Store(Requests):
         # The process goes on writing while the pass runs, so this is asked as late as possible.
         kept = {form for it in spared() for form in (it, it.encode())}
         names = [name for name in names if name not in kept]
-        await self.delete(names)
+        await self.unlink(names)
         return len(names)
 
     async def invalidate(self, *selection: str, socket_timeout: float = 0) -> int | None:

@@ -25,6 +25,8 @@ __all__ = ["AsyncMemoryClient", "MemoryClient"]
 DEFAULT_LEASE_MS = 10_000
 # This bit marks the token of a write-through.
 RESERVED = 1 << 63
+# The number and the time of an invalidation that has not happened.
+NEVER = (0, -math.inf)
 
 
 @dataclass(slots=True)
@@ -55,7 +57,7 @@ class Memory:
         self._records: dict[bytes, Record] = {}
         # Leases and invalidations of tags are numbered together, so that a token tells which of those came later.
         self._numbers = itertools.count(1)
-        self._invalidated: dict[bytes, int] = {}
+        self._invalidated: dict[bytes, tuple[int, float]] = {}
         self._queues: dict[bytes, MemoryQueue] = {}
         self._skipped = 0.0
 
@@ -69,6 +71,7 @@ class Memory:
         with self._lock:
             self._records.clear()
             self._queues.clear()
+            self._invalidated.clear()
 
     def _run(self, command: tuple[Any, ...]) -> Any:
         name, *words = (it if isinstance(it, bytes) else str(it).encode() for it in command)
@@ -87,6 +90,7 @@ class Memory:
             b"CACHE.EXTEND": self._extend,
             b"CACHE.RELEASE": self._release,
             b"CACHE.INVALIDATE": self._invalidate,
+            b"CACHE.CHANGED": self._changed,
             b"DEL": self._delete,
             b"EVAL": self._eval,
         }
@@ -109,8 +113,10 @@ class Memory:
         return record.lease + b"%016x" % next(self._numbers)
 
     def _get(self, key: bytes, words: list[bytes]) -> list[Any]:
-        pairs, is_forced = [it for it in words if it not in (b"FORCE", b"WITHTAGS")], b"FORCE" in words
+        pairs, is_forced = [it for it in words if it not in (b"FORCE", b"WITHTAGS", b"PART")], b"FORCE" in words
         options, record, now = dict(zip(pairs[::2], pairs[1::2])), self._find(key) or Record(), self._now
+        if record.is_plain and b"PART" in words:
+            return [b"plain", record.value, None]
         if record.is_plain:
             raise ResponseError("the key holds a plain string, not a cache entry")
         lease_ms, is_fresh = int(options.get(b"LEASE", DEFAULT_LEASE_MS)), now < record.fresh_until
@@ -125,7 +131,7 @@ class Memory:
                 max(0, math.ceil(record.fresh_until - now)),
                 b"plain",
                 value,
-                *([sorted(record.tags)] if b"WITHTAGS" in words else []),
+                *([sorted(record.tags)] if b"WITHTAGS" in words or b"PART" in words else []),
             ]
         if is_fresh and not is_forced or not lease_ms:
             return [state, value, None]
@@ -168,6 +174,7 @@ class Memory:
             if word == b"TAGS":
                 tags = frozenset(itertools.islice(rest, int(options[word])))
         version, old = int(options.get(b"VERSION", 0)), self._find(key) or Record()
+        end: float | None = math.inf
         if token := options.get(b"TOKEN"):
             if (
                 int(token[:16], 16) & RESERVED
@@ -175,15 +182,27 @@ class Memory:
                 or not self._leased(key, token)
             ):
                 return 0
-            if any(self._invalidated.get(tag, 0) > int(token[16:], 16) for tag in tags):
-                self._release(key, [token])
-                return 0
-        fresh_until = self._now + int(options[b"TTL"])
-        until = fresh_until + int(options.get(b"STALE", 0))
+            end = self._judge_load(key, old.leased_at, int(token[16:], 16), tags, options)
+        if end is None:
+            self._release(key, [options[b"TOKEN"]])
+            return 0
+        fresh_until = min(end, self._now + int(options[b"TTL"]))
+        until = min(end, fresh_until + int(options.get(b"STALE", 0)))
         self._records[key] = Record(
             None if b"ABSENT" in options else value, tags, fresh_until, until, version=version or old.version
         )
         return 1
+
+    def _judge_load(
+        self, key: bytes, began: float, ticket: int, tags: frozenset[bytes], options: dict[bytes, bytes]
+    ) -> float | None:
+        """Returns the time at which a loaded value must end, or None if it is refused."""
+        names = [*tags, key[:255]] if b"AGE" in options or b"HOLDOFF" in options else tags
+        number, time = max((self._invalidated.get(it, NEVER) for it in names), default=NEVER)
+        age, holdoff = int(options.get(b"AGE", 0)), int(options.get(b"HOLDOFF", 0))
+        if number > ticket or age and time >= began - age:
+            return None
+        return max(time + holdoff, self._now + 1) if holdoff and began < time + holdoff else math.inf
 
     def _extend(self, key: bytes, words: list[bytes]) -> int:
         if record := self._leased(key, words[0]):
@@ -198,10 +217,21 @@ class Memory:
     def _delete(self, key: bytes, others: list[bytes]) -> int:
         return sum(bool(self._find(it) and self._records.pop(it)) for it in (key, *others))
 
+    def _invalidate_tags(self, tags: list[bytes]) -> list[bytes]:
+        """Returns the keys that have one of them."""
+        self._invalidated |= dict.fromkeys(tags, (next(self._numbers), self._now))
+        return [key for key, record in self._records.items() if not record.tags.isdisjoint(tags)]
+
+    def _changed(self, key: bytes, words: list[bytes]) -> int:
+        keeps = words[:1] == [b"KEEP"]
+        for outer in self._invalidate_tags([key[:255], *words[keeps + 1 :]]):
+            if outer != key:
+                self._delete(outer, [])
+        return 0 if keeps else self._delete(key, [])
+
     def _invalidate(self, kind: bytes, words: list[bytes]) -> int:
         if kind == b"TAGS":
-            self._invalidated |= dict.fromkeys(words, next(self._numbers))
-            keys = [key for key, record in self._records.items() if not record.tags.isdisjoint(words)]
+            keys = self._invalidate_tags(words)
         else:
             keys = list(filter(compiled(words[0]).fullmatch, self._records))
         return sum(self._delete(key, []) for key in keys)

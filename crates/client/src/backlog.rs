@@ -41,8 +41,8 @@ pub(crate) struct Owed {
     /// The beginning that all keys of its cache, or all tags of its scope, share.
     pub(crate) prefix: Vec<u8>,
     pub(crate) delete: bool,
-    /// For the key of a tag's stamp: the name under which the server indexes that tag.
-    pub(crate) tag: Option<String>,
+    /// For the key of a tag's stamp: the names under which the server indexes that tag.
+    pub(crate) names: Vec<String>,
     pub(crate) tombstone: Option<Tombstone>,
     /// Keys to delete afterwards, since they are loaded from this one.
     pub(crate) copies: Vec<Vec<u8>>,
@@ -179,7 +179,7 @@ impl State {
 }
 
 fn weight(key: &[u8], owed: &Owed) -> usize {
-    let tag = owed.tag.as_ref().map_or(0, String::len);
+    let tag: usize = owed.names.iter().map(String::len).sum();
     OVERHEAD + key.len() + tag + owed.prefix.len() + owed.copies.iter().map(Vec::len).sum::<usize>()
 }
 

@@ -5,7 +5,8 @@
 const { deserialize, serialize } = require("node:v8");
 const { driverFor } = require("../driver.js");
 const { settingsFor } = require("../settings.js");
-const { Store, TAGS_MAX, empty } = require("../store.js");
+const { Store, empty } = require("../store.js");
+const { TAGS_MAX } = require("../tags.js");
 const { Fallback } = require("./fallback.js");
 const { Locks } = require("./locks.js");
 const { Revalidations, clock } = require("./revalidations.js");

@@ -304,7 +304,7 @@ impl<V: Cached> Cache<V> {
         if let Some(stamps) = stamps.filter(|_| encoded.is_wanted(policy))
             && let Ok((entry, ttl)) = self.entry(encoded, policy, stamps, load_time).await
         {
-            self.fill(lease, &entry, ttl).await;
+            self.fill(lease, &entry, ttl, policy).await;
         } else {
             self.shared.store.release(lease, FAILED_PAUSE).await;
         }
@@ -383,6 +383,7 @@ impl<V: Cached> Cache<V> {
     {
         let (began, mut report) = (Instant::now(), WarmReport::default());
         let mut keys = keys.into_iter();
+        let policy = &policy.clone().holdoff(Duration::ZERO);
         loop {
             let next: Vec<K> = keys.by_ref().take(group.max(1)).collect();
             if next.is_empty() {

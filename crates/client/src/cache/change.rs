@@ -16,8 +16,8 @@ pub(super) enum Change<'c> {
     /// Takes the lease, unless somebody has it or has stored a value since: `seen` is the end of freshness that the
     /// caller saw. `entry` is what to store where nothing is.
     Take { entry: &'c [u8], now: u64, ttl: u64, seen: u64 },
-    /// Stores a loaded value, if the lease is still there.
-    Fill { entry: &'c [u8], token: u64, ttl: u64 },
+    /// Stores a loaded value, if the lease is still there. Only Larder's command takes the words of `holdoff`.
+    Fill { entry: &'c [u8], token: u64, ttl: u64, holdoff: &'c [Vec<u8>] },
     /// Stores a value that comes with its version, unless a newer one is there.
     Put { entry: &'c [u8], ttl: u64 },
     /// Removes a value older than the version of `entry`, and keeps older ones out.
@@ -69,7 +69,7 @@ impl Change<'_> {
                     _ => refused,
                 }
             }
-            (Self::Fill { entry, token, ttl }, Some(head)) if head.lease == *token => {
+            (Self::Fill { entry, token, ttl, .. }, Some(head)) if head.lease == *token => {
                 versioned(entry, head.version, *ttl, |new, old| new >= old)
             }
             (Self::Fill { .. }, _) => refused,
@@ -103,6 +103,11 @@ impl Change<'_> {
         }
     }
 
+    /// The arguments that only the command takes, after those of [`Change::request`].
+    pub(super) fn holdoff(&self) -> &[Vec<u8>] {
+        if let Self::Fill { holdoff, .. } = self { holdoff } else { &[] }
+    }
+
     /// The request that decides the same on the server, and its arguments behind the key.
     pub(super) fn request(&self) -> (&'static Request, Vec<Vec<u8>>) {
         let text = |n: u64| n.to_string().into_bytes();
@@ -111,7 +116,7 @@ impl Change<'_> {
             Self::Take { entry, now, ttl, seen } => {
                 (&TAKE, vec![entry.to_vec(), text(*ttl), text(*now), token(*seen)])
             }
-            Self::Fill { entry, token: holder, ttl } => {
+            Self::Fill { entry, token: holder, ttl, .. } => {
                 (&SET, vec![entry.to_vec(), text(*ttl), b"TOKEN".to_vec(), token(*holder)])
             }
             Self::Put { entry, ttl } => (&SET, vec![entry.to_vec(), text(*ttl)]),
@@ -188,7 +193,7 @@ mod tests {
     #[test]
     fn a_value_needs_its_lease() {
         let mine = entry(Kind::Value, 0, 0, 0);
-        let fill = Change::Fill { entry: &mine, token: 7, ttl: 5 };
+        let fill = Change::Fill { entry: &mine, token: 7, ttl: 5, holdoff: &[] };
         assert_eq!(fill.decide(b""), Step::Nothing(Changed::No), "invalidated meanwhile");
         assert_eq!(fill.decide(&entry(Kind::Loading, 8, 99, 0)), Step::Nothing(Changed::No));
         assert!(matches!(fill.decide(&entry(Kind::Loading, 7, 0, 0)), Step::Set(_, 5)));

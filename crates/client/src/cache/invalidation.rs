@@ -15,7 +15,8 @@ use crate::routing::Join;
 
 use super::change::Change;
 use super::entry::{Head, Kind};
-use super::store::Store;
+use super::store::{Store, is_lacking};
+use super::tag_names::{NAME_BYTES_MAX, family};
 
 /// Whether a key belongs to a write-behind queue of the Python or Node library, whose writes the database lacks.
 fn is_write_queue(key: &[u8]) -> bool {
@@ -30,6 +31,14 @@ const LAST_TRY: Duration = Duration::from_secs(5);
 const PAGE: usize = 256;
 /// The time that a server gets for a pass over all its keys.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What becomes of a key whose source has changed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fate {
+    Deleted,
+    /// It already holds the new value, or a tombstone.
+    Replaced,
+}
 
 /// An invalidation that is under way. Unless it is marked as done, it goes to the backlog: after an error, and also if
 /// the caller drops the future.
@@ -117,17 +126,60 @@ impl Store {
         deleted.map(|_| ())
     }
 
-    /// Deletes the entries that CACHE.SET has stored with a tag. Stamps must keep working where the servers lack that.
-    pub(super) async fn invalidate_indexed(&self, name: &str) -> Result<()> {
+    /// Tells the servers that the source of keys has changed, so that the entries which CACHE.SET has built from them go too.
+    pub(super) async fn announce(&self, keys: &[impl AsRef<[u8]>], fate: Fate) -> Result<()> {
+        let (mut unannounced, mut outcome) = (Vec::new(), Ok(()));
+        for page in keys.chunks(PAGE) {
+            let page: Vec<&[u8]> = page.iter().map(AsRef::as_ref).collect();
+            let replies = join_all(page.iter().map(|key| self.announce_one(key, fate))).await;
+            for (key, reply) in page.into_iter().zip(replies) {
+                self.forget(key);
+                match reply {
+                    Ok(false) if fate == Fate::Deleted => unannounced.push(key),
+                    Ok(_) => {}
+                    Err(error) => outcome = Err(error),
+                }
+            }
+        }
+        self.delete(&unannounced).await.and(outcome)
+    }
+
+    /// Returns false if the server or the user lacks the command.
+    async fn announce_one(&self, key: &[u8], fate: Fate) -> Result<bool> {
+        if !self.may_have_commands(key) {
+            return Ok(false);
+        }
+        let command = Command::write("CACHE.CHANGED", key).repeatable();
+        let command = if fate == Fate::Replaced { command.arg("KEEP") } else { command };
+        match self.client.run(&command.arg("TAG").arg(family(key))).await {
+            Err(error) if is_lacking(&error) || error.has_code("MIXED") => Ok(false),
+            outcome => outcome.map(|_| true),
+        }
+    }
+
+    /// Deletes the entries that CACHE.SET has stored with a tag. A user may have the right to only its first name.
+    pub(super) async fn invalidate_indexed(&self, names: &[String]) -> Result<()> {
+        match (self.invalidate_names(names).await, names.split_first()) {
+            (Err(error), Some((own, [_, ..]))) if error.has_code("NOPERM") => {
+                self.invalidate_names(std::slice::from_ref(own)).await
+            }
+            (outcome, _) => outcome,
+        }
+    }
+
+    /// Stamps must keep working where the servers lack the command.
+    async fn invalidate_names(&self, names: &[String]) -> Result<()> {
         const UNSUPPORTED: [&str; 2] = ["unknown command", "unsupported command"];
         // No entry has a longer tag.
-        if name.len() > usize::from(u8::MAX) {
+        let names = names.iter().map(String::as_bytes).filter(|it| it.len() <= NAME_BYTES_MAX);
+        let tags: Vec<&[u8]> = names.flat_map(|name| [name, family(name)]).collect();
+        if tags.is_empty() {
             return Ok(());
         }
         // A load that begins during the first pass may read an entry that the pass has yet to delete.
         let twice = async {
-            self.client.invalidate_tags([name]).await?;
-            self.client.invalidate_tags([name]).await
+            self.client.invalidate_tags(tags.iter().copied()).await?;
+            self.client.invalidate_tags(tags.iter().copied()).await
         };
         match twice.await {
             Err(Error::Server(it)) if UNSUPPORTED.iter().any(|text| it.text().contains(text)) => {
@@ -147,7 +199,8 @@ impl Store {
         let buried = self.change(key, &Change::Bury { entry: &entry, ttl: tombstone.ttl }).await;
         self.forget(key);
         buried?;
-        self.bury_elsewhere(key, tombstone).await
+        self.bury_elsewhere(key, tombstone).await?;
+        self.announce(&[key], Fate::Replaced).await
     }
 
     /// Replaces the value in the other regions with the tombstone.
@@ -206,11 +259,11 @@ impl Store {
     }
 
     async fn repeat(&self, key: &[u8], owed: &Owed) -> Result<()> {
-        if owed.delete {
+        if owed.delete && owed.names.is_empty() {
+            self.announce(&[key], Fate::Deleted).await?;
+        } else if owed.delete {
             self.run(&Command::write("DEL", key).repeatable()).await?;
-            if let Some(name) = &owed.tag {
-                self.invalidate_indexed(name).await?;
-            }
+            self.invalidate_indexed(&owed.names).await?;
             self.forget(key);
         }
         if let Some(tombstone) = owed.tombstone {

@@ -152,11 +152,17 @@ impl Store {
     }
 
     /// Stores an entry, if the lease is still there.
-    pub(super) async fn fill(&self, lease: Held<'_>, entry: &[u8], ttl: u64) -> Result<Changed> {
+    pub(super) async fn fill(
+        &self,
+        lease: Held<'_>,
+        entry: &[u8],
+        ttl: u64,
+        holdoff: &[Vec<u8>],
+    ) -> Result<Changed> {
         if entry.len() >= LARGE {
             self.renew(lease, LEASE + self.patience_for(entry.len())).await;
         }
-        self.change(lease.key, &Change::Fill { entry, token: lease.token, ttl }).await
+        self.change(lease.key, &Change::Fill { entry, token: lease.token, ttl, holdoff }).await
     }
 
     /// Lets others try: at once where there is nothing to serve, else after `pause`.

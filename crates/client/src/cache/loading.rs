@@ -551,7 +551,7 @@ impl<V: Cached> Load<V> {
             shared.store.release(lease, Duration::ZERO).await;
             return None;
         }
-        self.cache.fill(lease, &entry, ttl).await.then_some(checked)
+        self.cache.fill(lease, &entry, ttl, policy).await.then_some(checked)
     }
 
     fn fetched(&self, loaded: &Loaded<V>, inherited: Inherited) -> Fetched<V> {

@@ -23,6 +23,7 @@ mod rabbit;
 mod reading;
 mod store;
 mod storing;
+mod tag_names;
 pub(crate) mod tracking;
 mod waiting;
 mod write_behind;
@@ -83,6 +84,8 @@ pub struct Cache<V> {
 struct Shared<V> {
     name: Box<str>,
     tag_scope: Box<str>,
+    /// The wider scope in which the server's tags are invalidated too.
+    shared_scope: Option<Box<str>>,
     copies: u32,
     copy_ttl: Duration,
     encoding: Encoding<V>,
@@ -107,6 +110,7 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Cached for T {}
 pub struct CacheOptions<V> {
     name: Box<str>,
     tag_scope: Box<str>,
+    shared_scope: Option<Box<str>>,
     copies: u32,
     copy_ttl: Duration,
     near_bytes: usize,
@@ -123,6 +127,7 @@ impl<V: Cached> CacheOptions<V> {
         Self {
             name: name.into(),
             tag_scope: name.into(),
+            shared_scope: Some(tag_names::shared_scope(name).into()),
             copies: 1,
             copy_ttl: Duration::from_secs(1),
             near_bytes: 64 << 20,
@@ -152,6 +157,7 @@ impl<V: Cached> CacheOptions<V> {
     /// all. Default: the name of the cache.
     pub fn tag_scope(mut self, scope: &str) -> Self {
         self.tag_scope = scope.into();
+        self.shared_scope = None;
         self
     }
 
@@ -199,6 +205,7 @@ impl<V: Cached> CacheOptions<V> {
         let shared = Shared {
             name: self.name,
             tag_scope: self.tag_scope,
+            shared_scope: self.shared_scope,
             copies: self.copies,
             copy_ttl: self.copy_ttl,
             encoding: self.encoding,
@@ -413,6 +420,12 @@ impl<V> Shared<V> {
     /// The name under which the server indexes a tag. It has the form of a key, so that the same ACL pattern covers both.
     fn tag_name(&self, tag: &str) -> String {
         format!("{}:{tag}", self.tag_scope)
+    }
+
+    /// That name, and then the one in the shared scope.
+    fn tag_names(&self, tag: &str) -> Vec<String> {
+        let shared = self.shared_scope.iter().map(|scope| format!("{scope}:{tag}"));
+        std::iter::once(self.tag_name(tag)).chain(shared).collect()
     }
 
     fn tag_key(&self, tag: &str) -> Vec<u8> {

@@ -7,6 +7,8 @@ use crate::bounds::{bounded, fraction};
 
 /// The default of [`Policy::max_wait`].
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(2);
+const HOLDOFF: Duration = Duration::from_secs(5);
+const HOLDOFF_MAX: Duration = Duration::from_secs(3600);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How to cache: how long a value counts as fresh, what may be served after that, and who loads it.
@@ -30,6 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Policy {
     pub(super) ttl: Duration,
     pub(super) jitter: f64,
+    pub(super) holdoff: Duration,
     pub(super) early: f64,
     pub(super) revalidate: Duration,
     pub(super) on_error: Duration,
@@ -68,6 +71,7 @@ impl Policy {
     pub fn new(ttl: Duration) -> Self {
         Self {
             ttl: bounded(ttl),
+            holdoff: HOLDOFF,
             jitter: 0.1,
             early: 1.0,
             revalidate: Duration::ZERO,
@@ -83,6 +87,13 @@ impl Policy {
             max_wait: None,
             max_lag: None,
         }
+    }
+
+    /// On Larder, a value whose load begins within this time after an invalidation of its key or of one of its own tags is cached
+    /// only until that time ends, because the commit may come late. Default: five seconds, and at most an hour.
+    pub fn holdoff(mut self, time: Duration) -> Self {
+        self.holdoff = time.min(HOLDOFF_MAX);
+        self
     }
 
     /// The share of the TTL that chance may take off: 0 to 1. Default: 0.1.

@@ -138,7 +138,10 @@ impl<V: Cached> Cache<V> {
             current && self.are_current(&entry.inherited, policy, exact, &mut guards).await;
         let mut seen = self.judge(&entry, policy, current).await;
         // `invalidate_tag` reaches the near cache at once only through the tags of the policy.
-        if entry.names.len() <= policy.tags.len() {
+        let is_own = |name: &Bytes| {
+            policy.tags.iter().flat_map(|tag| shared.tag_names(tag)).any(|it| *name == it)
+        };
+        if !guards.is_empty() && entry.names.iter().all(is_own) {
             self.keep(key, policy, &mut seen, guards, bytes.len());
         }
         seen
@@ -335,11 +338,12 @@ impl<V> Shared<V> {
         backlog.is_used() && inherited.keys().any(|key| backlog.holds(key))
     }
 
-    /// The same for a tag that an entry of CACHE.SET names.
+    /// The same for a tag or a part that an entry of CACHE.SET names.
     fn is_name_invalidated(&self, name: &[u8]) -> bool {
         let backlog = &self.store.client.inner.backlog;
         let tag = || std::str::from_utf8(name).ok()?.strip_prefix(self.tag_name("").as_str());
-        backlog.is_used() && tag().is_some_and(|tag| backlog.holds(&self.tag_key(tag)))
+        backlog.is_used()
+            && (backlog.holds(name) || tag().is_some_and(|tag| backlog.holds(&self.tag_key(tag))))
     }
 
     /// The stamps of the policy's tags, from their primaries. A tag without one gets a new one, which was never used.

@@ -121,7 +121,16 @@ impl Store {
         }
         let (request, arguments) = change.request();
         let command = || Command::write(request.command, key).args(&arguments).timeout(limit);
-        if let Some(changed) = self.change_by_command(key, command).await? {
+        let holdoff = change.holdoff();
+        let changed_by_command = match self.change_by_command(key, || command().args(holdoff)).await
+        {
+            // Release 0.8 lacks the option.
+            Err(Error::Server(refusal)) if refusal.text().contains("syntax error") => {
+                self.change_by_command(key, command).await
+            }
+            outcome => outcome,
+        };
+        if let Some(changed) = changed_by_command? {
             return Ok(changed);
         }
         if !self.scriptless.load(Ordering::Relaxed) {
@@ -137,6 +146,12 @@ impl Store {
         self.change_watched(key, change, limit).await
     }
 
+    /// Whether Larder's own commands are worth a try on the server of a key.
+    pub(super) fn may_have_commands(&self, key: &[u8]) -> bool {
+        let is_refused = |node: Arc<Node>| node.leaseless_until.load(Ordering::Relaxed) > clock();
+        !self.only_watch && !self.server(Some(Slot::of_key(key))).is_some_and(is_refused)
+    }
+
     /// The same by Larder's own command; nothing where the key's server has none. A cluster may have both kinds.
     async fn change_by_command(
         &self,
@@ -144,8 +159,7 @@ impl Store {
         command: impl FnOnce() -> Command,
     ) -> Result<Option<Changed>> {
         let slot = Some(Slot::of_key(key));
-        let refused_until = |node: Arc<Node>| node.leaseless_until.load(Ordering::Relaxed);
-        if self.server(slot).is_some_and(|node| refused_until(node) > clock()) {
+        if !self.may_have_commands(key) {
             return Ok(None);
         }
         match changed(self.client.query(command()).await) {
@@ -307,7 +321,7 @@ fn changed(reply: Result<i64>) -> Result<Changed> {
 }
 
 /// The server does not know the command, or this user must not run it. A forbidden key says nothing about that.
-fn is_lacking(error: &Error) -> bool {
+pub(super) fn is_lacking(error: &Error) -> bool {
     let Error::Server(refusal) = error else { return false };
     (refusal.code() == "NOPERM" && !refusal.text().contains("to access"))
         || refusal.text().contains("unknown command")

@@ -104,10 +104,26 @@ impl<V: Cached> Cache<V> {
         ))
     }
 
+    /// The arguments with which the server shortens a value that was loaded soon after an invalidation.
+    fn holdoff(&self, policy: &Policy) -> Vec<Vec<u8>> {
+        if policy.holdoff.is_zero() {
+            return Vec::new();
+        }
+        let option = ["HOLDOFF".to_owned(), millis(policy.holdoff).to_string()];
+        let tags = policy.tags.iter().map(|tag| self.shared.tag_name(tag));
+        option.into_iter().chain(tags).map(String::into_bytes).collect()
+    }
+
     /// Stores a loaded entry under its lease, and counts the outcome. Tells whether it was stored.
-    pub(super) async fn fill(&self, lease: Held<'_>, entry: &[u8], ttl: u64) -> bool {
+    pub(super) async fn fill(
+        &self,
+        lease: Held<'_>,
+        entry: &[u8],
+        ttl: u64,
+        policy: &Policy,
+    ) -> bool {
         let counters = &self.shared.counters;
-        match self.shared.store.fill(lease, entry, ttl).await {
+        match self.shared.store.fill(lease, entry, ttl, &self.holdoff(policy)).await {
             Ok(Changed::Yes) => return true,
             Ok(Changed::No | Changed::Foreign) => {
                 counters.superseded.add(1);

@@ -9,7 +9,7 @@ use crate::command::{Command, cmd};
 
 use super::change::{Change, Changed};
 use super::entry::{Head, Kind, millis, now};
-use super::invalidation::Duty;
+use super::invalidation::{Duty, Fate};
 use super::lease::Held;
 use super::loading::loader_error;
 use super::policy::Policy;
@@ -56,7 +56,7 @@ impl<V: Cached> Cache<V> {
         let duty = self.duty(keys, None);
         // The first copy goes first: the others are loaded from it.
         let firsts: Vec<_> = keys.iter().map(|key| self.shared.key(key.as_ref(), 0)).collect();
-        self.delete(&firsts).await?;
+        self.announce(&firsts, Fate::Deleted).await?;
         let copies: Vec<_> =
             keys.iter().flat_map(|key| self.shared.copy_keys(key.as_ref())).collect();
         self.delete(&copies).await?;
@@ -81,15 +81,16 @@ impl<V: Cached> Cache<V> {
     }
 
     /// Ends everything that bears a tag, at once: in this cache, and in all that share its
-    /// [`tag_scope`](super::CacheOptions::tag_scope). That includes the entries that CACHE.SET has stored with the tag `SCOPE:tag`.
+    /// [`tag_scope`](super::CacheOptions::tag_scope). It also ends the values of Python and Node with that tag, in all caches that
+    /// share their tags with one of this name.
     pub async fn invalidate_tag(&self, tag: &str) -> Result<(), CacheError> {
         let (store, key) = (&self.shared.store, self.shared.tag_key(tag));
         // A tag without a stamp matches no entry. Unlike a new stamp, a deletion also reaches other regions.
-        let (prefix, name) = (self.shared.tag_key(""), self.shared.tag_name(tag));
-        let owed = Owed { prefix, delete: true, tag: Some(name.clone()), ..Owed::default() };
+        let (prefix, names) = (self.shared.tag_key(""), self.shared.tag_names(tag));
+        let owed = Owed { prefix, delete: true, names: names.clone(), ..Owed::default() };
         let duty = Duty::keys(&store.client, vec![(key.clone(), owed)]);
         store.client.run(&Command::write("DEL", &key).repeatable()).await?;
-        store.invalidate_indexed(&name).await?;
+        store.invalidate_indexed(&names).await?;
         store.forget(&key);
         duty.done();
         Ok(())
@@ -124,6 +125,7 @@ impl<V: Cached> Cache<V> {
         let changed = self.shared.store.change(&whole, &Change::Put { entry: &entry, ttl }).await?;
         self.forget(&whole);
         self.shared.store.bury_elsewhere(&whole, tombstone).await?;
+        self.shared.store.announce(&[&whole], Fate::Replaced).await?;
         self.delete(&self.shared.copy_keys(key)).await?;
         duty.done();
         Ok(changed == Changed::Yes)
@@ -162,15 +164,16 @@ impl<V: Cached> Cache<V> {
         let stored = outcome.is_ok()
             && match self.entry(encoded, policy, stamps, Duration::ZERO).await {
                 Ok((entry, ttl)) => {
-                    matches!(store.fill(lease, &entry, ttl).await, Ok(Changed::Yes))
+                    matches!(store.fill(lease, &entry, ttl, &[]).await, Ok(Changed::Yes))
                 }
                 Err(_) => false,
             };
         // Another write may have come in between, and nobody knows which one the database has last.
-        match stored {
-            true => store.invalidate_elsewhere(&whole, None).await?,
-            false => self.delete(std::slice::from_ref(&whole)).await?,
+        if stored {
+            store.invalidate_elsewhere(&whole, None).await?;
         }
+        let fate = if stored { Fate::Replaced } else { Fate::Deleted };
+        self.announce(std::slice::from_ref(&whole), fate).await?;
         self.forget(&whole);
         self.delete(&self.shared.copy_keys(key)).await?;
         duty.done();
@@ -197,6 +200,11 @@ impl<V: Cached> Cache<V> {
             (shared.key(key, 0), owed)
         });
         Duty::keys(&shared.store.client, owed.collect())
+    }
+
+    async fn announce(&self, keys: &[Vec<u8>], fate: Fate) -> Result<(), CacheError> {
+        keys.iter().for_each(|key| self.shared.near.remove(key));
+        Ok(self.shared.store.announce(keys, fate).await?)
     }
 
     async fn delete(&self, keys: &[Vec<u8>]) -> Result<(), CacheError> {
