@@ -15,7 +15,7 @@ const { MemoryClient } = require("../../clients/node/src/testing.js");
 const { createHandler } = require("../../clients/node/src/next");
 
 const client = new Redis(Number(process.env.PORT), "127.0.0.1", { socketTimeout: 120_000 });
-const [policy, patient] = [{ ttl: 600 }, { requestTimeout: 120, onWarning() {} }];
+const [policy, patient] = [{ ttl: 600 }, { requestTimeout: 120, holdoff: 3600, onWarning() {} }];
 after(() => client.quit());
 
 async function until(condition) {
@@ -202,7 +202,7 @@ test("a hook surrounds each refresh in the background", async () => {
 test("a queued deletion spares a value that was set since", async () => {
   const connection = switchable();
   const cache = new Cache(connection, "spared", patient);
-  connection.refuses = /DEL/;
+  connection.refuses = /DEL|CHANGED/;
   await rejects(cache.invalidate("k"));
   await cache.set("k", 2, policy);
   await cache.close();
@@ -240,7 +240,7 @@ test("the caches of a client share a bounded backlog", async () => {
 test("close reports only the cache's own invalidations", async () => {
   const [connection, warnings] = [switchable(), []];
   const [one, two, idle, last] = [1, 2, 3, 4].map(() => new Cache(connection, "own", { ...patient, onWarning: (it) => warnings.push(it) }));
-  connection.refuses = /DEL/;
+  connection.refuses = /DEL|CHANGED/;
   for (const cache of [one, two]) await rejects(cache.invalidate("k"));
   await idle.close();
   for (const cache of [one, two]) await rejects(cache.close(), /while another cache of its client is open/);

@@ -8,7 +8,7 @@ const { insides } = require("../../clients/node/src/cache.js");
 const { MemoryClient } = require("../../clients/node/src/testing.js");
 
 const client = new Redis(Number(process.env.PORT), "127.0.0.1", { socketTimeout: 120_000 });
-const [policy, patient] = [{ ttl: 600 }, { requestTimeout: 120, maxWait: 600, onWarning() {} }];
+const [policy, patient] = [{ ttl: 600 }, { requestTimeout: 120, maxWait: 600, holdoff: 3600, onWarning() {} }];
 const never = () => Promise.reject(new Error("the loader was called"));
 let caches = 0;
 /** Lets an invalidation give up soon, while reads stay patient. */

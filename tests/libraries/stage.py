@@ -28,6 +28,8 @@ DOUBLES = ["threads-memory", "asyncio-memory", "node-memory"]
 WITH_DOUBLES = [*LIBRARIES, *DOUBLES]
 # A busy machine must not look like an outage to the caches of this process.
 DEFAULT_REQUEST_TIMEOUT, _options.REQUEST_TIMEOUT = _options.REQUEST_TIMEOUT, PATIENCE
+# No hold-off ends during a test, not even that of an earlier test's tag.
+DEFAULT_HOLDOFF, _options.HOLDOFF = _options.HOLDOFF, 3600
 cleanup = ExitStack()
 atexit.register(cleanup.close)
 names = (f"c{number}" for number in itertools.count())

@@ -43,7 +43,7 @@ def command(draw: random.Random, tokens: dict[str, list[str]]) -> list[object]:
         ["DEL", key],
         ["CACHE.CHANGED", key, *draw.choice([[], ["KEEP"], ["TAG", "u"], ["KEEP", "TAG", "t"]])],
         ["CACHE.GET", key, "LEASE", LONG, "DETAILS", "LZ4", "PART"],
-        ["CACHE.SET", key, draw.randrange(100), "TOKEN", token, "HOLDOFF", 2 * LONG, *rest],
+        ["CACHE.SET", key, draw.randrange(100), "TOKEN", token, "HOLDOFF", 3_600_000, *rest],
         ["CACHE.INVALIDATE", *draw.choice([["TAGS", "t"], ["TAGS", "u", "TTL"], ["MATCH", draw.choice(PATTERNS)]])],
     ])
 

@@ -65,7 +65,7 @@ class Connections(unittest.TestCase):
     def test_a_read_and_each_invalidation_outlast_closed_connections(self, one: Worker) -> None:
         closes: dict[bytes, int] = {}
         one.open(port=closing_proxy(closes), **NO_RETRIES)
-        for line, word in [("invalidate k", b"DEL"), ("tag t", b"CACHE.INVALIDATE"), ("match k*", b"CACHE.INVALIDATE")]:
+        for line, word in [("invalidate k", b"CACHE.CHANGED"), ("tag t", b"CACHE.INVALIDATE"), ("match k*", b"CACHE.INVALIDATE")]:
             one.loads("k", 1, "t")
             closes |= {b"CACHE.GET": 1, word: 2}
             one.hits("k", 1, "t")
@@ -78,7 +78,7 @@ class Connections(unittest.TestCase):
         for options in [{}, {"IGNORE_EXCEPTIONS": True}]:
             cache = LarderCache(location, {"KEY_PREFIX": next(names), "OPTIONS": options})
             cache.set("k", 1)
-            closes |= {b"GET": 100, b"DEL": 2}
+            closes |= {b"GET": 100, b"CACHE.CHANGED": 2}
             with self.assertLogs("larder_cache"):
                 assert [cache.get_or_set(f"other{it}", 2) for it in range(5)] == [2] * 5
             assert cache.delete("k") and not server().client.exists(cache.make_key("k"))

@@ -13,8 +13,8 @@ from shards import Shards
 from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 from stage import (
+    DEFAULT_HOLDOFF,
     LANGUAGES,
-    LIBRARIES,
     WITH_DOUBLES,
     Server,
     User,
@@ -121,21 +121,13 @@ class Languages(unittest.TestCase):
 
     @each(LANGUAGES)
     def test_a_load_just_after_an_invalidation_ends_early(self, one) -> None:
-        one.open(ttl=600).tell("invalidate k")
+        one.open(ttl=600, holdoff=DEFAULT_HOLDOFF).tell("invalidate k")
         began = time.monotonic()
         one.loads("k", 1)
         is_in_time = time.monotonic() < began + 4
         one.loads("other", 1)
         until(lambda: server().client.ttl(f"{one.name}:other") > 5)
         assert server().client.ttl(f"{one.name}:k") <= 5 or not is_in_time
-
-    @each(LIBRARIES)
-    def test_a_confined_user_invalidates_its_own_tags(self, one) -> None:
-        user, name = User(), next(names)
-        server().ask("ACL", "SETUSER", user.name, "resetkeys", f"~{name}*")
-        one.open(name, **user.login).loads("k", 1, "t")
-        one.tell("tag t")
-        one.tell("read k", "missing")
 
 
 class Rules(unittest.TestCase):

@@ -323,7 +323,7 @@ class Outages(unittest.TestCase):
         threading.Timer(0.3, own.start).start()
         with mock.patch("larder_cache._backlog.LAST_TRY", PATIENCE):
             cache.close()
-        assert own.client.info("commandstats")["cmdstat_del"]["calls"]
+        assert own.client.info("commandstats")["cmdstat_cache.changed"]["calls"]
 
 
 class Refreshes(unittest.TestCase):

@@ -47,7 +47,7 @@ const verbs = {
     for (const name in options) options[name] ??= undefined;
     policy = { ttl: typeof ttl === "object" ? (value) => ttl[value ?? "none"] ?? 600 : ttl, stale: stale ?? undefined };
     const onWarning = (message) => console.log("warning", message);
-    cache = new Cache(await connect(Number(port), mode, node), name, { timeout: 120, maxWait: 600, requestTimeout: 120, lease: 600, onWarning, ...options });
+    cache = new Cache(await connect(Number(port), mode, node), name, { timeout: 120, holdoff: 3600, maxWait: 600, requestTimeout: 120, lease: 600, onWarning, ...options });
   },
   get(key, count, ...tags) {
     const call = (_, number) => cache.getOrLoad(key.replace("#", number), loader, { ...policy, tags }).catch((error) => error.name);

@@ -98,7 +98,7 @@ class Worker:
         chosen = (lambda value: ttl.get(str(value).lower(), 600)) if isinstance(ttl, dict) else ttl
         self.policy = {"ttl": chosen, "stale": stale}
         client = connect(int(port), mode, python or {})
-        options = {"timeout": 120, "max_wait": 600, "lease": 600, "request_timeout": request_timeout, **options}
+        options = {"timeout": 120, "holdoff": 3600, "max_wait": 600, "lease": 600, "request_timeout": request_timeout, **options}
         options = {name: value for name, value in options.items() if value is not None}
         self.cache = (AsyncCache if IS_ASYNC else Cache)(client, name, **options)
 

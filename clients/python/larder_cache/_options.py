@@ -15,6 +15,7 @@ from ._lifetime import Lifetime, Seconds, Ttl, seconds
 
 # Format strings with the field `key`, or a function that takes the key.
 KeyTags = Sequence[str] | Callable[[Any], Sequence[str]]
+HOLDOFF = 5
 MAX_WAIT = 2
 REQUEST_TIMEOUT = 2
 TIMES = (
@@ -78,7 +79,7 @@ class Settings:
     tags: KeyTags = ()
     codec: Codec = field(default_factory=DefaultCodec)
     tag_scope: str | None = None
-    holdoff: float = 5
+    holdoff: float = HOLDOFF
     max_wait: float = MAX_WAIT
     timeout: float = 30
     request_timeout: float = REQUEST_TIMEOUT
@@ -151,6 +152,7 @@ class Settings:
 
 def settings_for(**options: Any) -> Settings:
     options |= {name: seconds(options[name], name) for name in TIMES if name in options}
+    options.setdefault("holdoff", HOLDOFF)
     if "timeout" in options:
         # The deadline must leave time for two waits and a load.
         options.setdefault("max_wait", min(MAX_WAIT, options["timeout"] / 3))

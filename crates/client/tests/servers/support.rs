@@ -34,7 +34,8 @@ pub fn patient<V: Cached>(client: &Client, name: &str) -> Cache<V> {
 
 /// A policy under which nothing expires, is refreshed or times out during a test.
 pub fn lasting() -> Policy {
-    Policy::new(Duration::from_secs(3600)).early_refresh(0.0).timeout(PATIENCE).max_wait(PATIENCE)
+    let hour = Duration::from_secs(3600);
+    Policy::new(hour).holdoff(hour).early_refresh(0.0).timeout(PATIENCE).max_wait(PATIENCE)
 }
 
 /// Reads a key with a loader that returns `row`.
