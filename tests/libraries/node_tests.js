@@ -15,7 +15,8 @@ const { MemoryClient } = require("../../clients/node/src/testing.js");
 const { createHandler } = require("../../clients/node/src/next");
 
 const client = new Redis(Number(process.env.PORT), "127.0.0.1", { socketTimeout: 120_000 });
-const [policy, patient] = [{ ttl: 600 }, { requestTimeout: 120, holdoff: 3600, onWarning() {} }];
+const [policy, patientHandler] = [{ ttl: 600 }, { requestTimeout: 120, onWarning() {} }];
+const patient = { ...patientHandler, holdoff: 3600 };
 after(() => client.quit());
 
 async function until(condition) {
@@ -378,7 +379,7 @@ function instance(name, build = "one", connection = client, options = {}) {
   mkdirSync(build, { recursive: true });
   const files = { BUILD_ID: "same", "required-server-files.json": { config: { deploymentId: build } }, "prerender-manifest.json": { notFoundRoutes: ["/gone"] } };
   for (const [file, content] of Object.entries(files)) writeFileSync(`${build}/${file}`, JSON.stringify(content));
-  const Handler = createHandler(() => connection, name, { ...patient, maxWait: 0.05, ...options });
+  const Handler = createHandler(() => connection, name, { ...patientHandler, maxWait: 0.05, ...options });
   return [Handler, (_requestHeaders = {}) => new Handler({ serverDistDir: `${build}/server`, _requestHeaders })];
 }
 
@@ -590,7 +591,7 @@ function builtSite(name, version = "16.5.3") {
     writeFileSync(`${name}/${file}`, content);
   }
   const connection = switchable();
-  const Handler = createHandler(() => connection, name, { ...patient, maxWait: 0.05 });
+  const Handler = createHandler(() => connection, name, { ...patientHandler, maxWait: 0.05 });
   const request = (_requestHeaders = {}) => new Handler({ serverDistDir: `${name}/server`, _requestHeaders });
   return {
     request,
