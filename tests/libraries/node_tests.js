@@ -15,7 +15,8 @@ const { MemoryClient } = require("../../clients/node/src/testing.js");
 const { createHandler } = require("../../clients/node/src/next");
 
 const client = new Redis(Number(process.env.PORT), "127.0.0.1", { socketTimeout: 120_000 });
-const [policy, patient] = [{ ttl: 600 }, { requestTimeout: 120, onWarning() {} }];
+const [policy, patientHandler] = [{ ttl: 600 }, { requestTimeout: 120, onWarning() {} }];
+const patient = { ...patientHandler, holdoff: 3600 };
 after(() => client.quit());
 
 async function until(condition) {
@@ -202,7 +203,7 @@ test("a hook surrounds each refresh in the background", async () => {
 test("a queued deletion spares a value that was set since", async () => {
   const connection = switchable();
   const cache = new Cache(connection, "spared", patient);
-  connection.refuses = /DEL/;
+  connection.refuses = /DEL|CHANGED/;
   await rejects(cache.invalidate("k"));
   await cache.set("k", 2, policy);
   await cache.close();
@@ -240,7 +241,7 @@ test("the caches of a client share a bounded backlog", async () => {
 test("close reports only the cache's own invalidations", async () => {
   const [connection, warnings] = [switchable(), []];
   const [one, two, idle, last] = [1, 2, 3, 4].map(() => new Cache(connection, "own", { ...patient, onWarning: (it) => warnings.push(it) }));
-  connection.refuses = /DEL/;
+  connection.refuses = /DEL|CHANGED/;
   for (const cache of [one, two]) await rejects(cache.invalidate("k"));
   await idle.close();
   for (const cache of [one, two]) await rejects(cache.close(), /while another cache of its client is open/);
@@ -378,7 +379,7 @@ function instance(name, build = "one", connection = client, options = {}) {
   mkdirSync(build, { recursive: true });
   const files = { BUILD_ID: "same", "required-server-files.json": { config: { deploymentId: build } }, "prerender-manifest.json": { notFoundRoutes: ["/gone"] } };
   for (const [file, content] of Object.entries(files)) writeFileSync(`${build}/${file}`, JSON.stringify(content));
-  const Handler = createHandler(() => connection, name, { ...patient, maxWait: 0.05, ...options });
+  const Handler = createHandler(() => connection, name, { ...patientHandler, maxWait: 0.05, ...options });
   return [Handler, (_requestHeaders = {}) => new Handler({ serverDistDir: `${build}/server`, _requestHeaders })];
 }
 
@@ -590,7 +591,7 @@ function builtSite(name, version = "16.5.3") {
     writeFileSync(`${name}/${file}`, content);
   }
   const connection = switchable();
-  const Handler = createHandler(() => connection, name, { ...patient, maxWait: 0.05 });
+  const Handler = createHandler(() => connection, name, { ...patientHandler, maxWait: 0.05 });
   const request = (_requestHeaders = {}) => new Handler({ serverDistDir: `${name}/server`, _requestHeaders });
   return {
     request,

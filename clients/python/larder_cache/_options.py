@@ -15,9 +15,20 @@ from ._lifetime import Lifetime, Seconds, Ttl, seconds
 
 # Format strings with the field `key`, or a function that takes the key.
 KeyTags = Sequence[str] | Callable[[Any], Sequence[str]]
+HOLDOFF = 5
 MAX_WAIT = 2
 REQUEST_TIMEOUT = 2
-TIMES = ("max_wait", "timeout", "request_timeout", "lease", "max_load_time", "refresh_pause", "local_ttl", "outage_ttl")
+TIMES = (
+    "holdoff",
+    "max_wait",
+    "timeout",
+    "request_timeout",
+    "lease",
+    "max_load_time",
+    "refresh_pause",
+    "local_ttl",
+    "outage_ttl",
+)
 
 
 class CacheError(Exception):
@@ -40,6 +51,7 @@ class Options(TypedDict, total=False):
     tags: KeyTags
     codec: Codec
     tag_scope: str
+    holdoff: Seconds
     max_wait: Seconds
     timeout: Seconds
     request_timeout: Seconds
@@ -67,6 +79,7 @@ class Settings:
     tags: KeyTags = ()
     codec: Codec = field(default_factory=DefaultCodec)
     tag_scope: str | None = None
+    holdoff: float = HOLDOFF
     max_wait: float = MAX_WAIT
     timeout: float = 30
     request_timeout: float = REQUEST_TIMEOUT
@@ -109,6 +122,8 @@ class Settings:
                 raise ValueError(f"{name} must be above 0")
         if self.lease > 3600 or not 0 <= self.jitter <= 1 or self.local_ttl < 0:
             raise ValueError("lease must be at most 3600, jitter from 0 to 1, and local_ttl at least 0")
+        if not 0 <= self.holdoff <= 3600:
+            raise ValueError("holdoff must be from 0 to 3600")
         if not (self.refresh_pause >= 0 and self.outage_ttl >= 0):
             raise ValueError("refresh_pause and outage_ttl must be at least 0")
         if self.max_loads is not None and not self.max_loads >= 1:
@@ -137,6 +152,7 @@ class Settings:
 
 def settings_for(**options: Any) -> Settings:
     options |= {name: seconds(options[name], name) for name in TIMES if name in options}
+    options.setdefault("holdoff", HOLDOFF)
     if "timeout" in options:
         # The deadline must leave time for two waits and a load.
         options.setdefault("max_wait", min(MAX_WAIT, options["timeout"] / 3))
