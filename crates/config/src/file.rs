@@ -1,7 +1,7 @@
 //! Loading: files with includes, the command line and the standard input become a [`RawConfig`], and that a
 //! [`Config`]. It knows the directives that are no options, such as `include` and `user`, but not what options mean.
 
-use std::fmt;
+use std::collections::BTreeSet;
 use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use larder_base::glob;
 use larder_base::sort::CompactSort;
 
+use super::load_error::{COMMAND_LINE, LoadError, shown};
+use super::options::OptionId;
 use super::split::{quote, split_words};
 use super::typed::Config;
 use super::{lacking, meant, options, text};
@@ -24,9 +26,6 @@ const RETIRED: [&str; 3] =
 /// The packaged service keeps its data apart from its configuration.
 const SERVICE_CONFIG_DIR: &str = "/etc/larder";
 const SERVICE_DATA_DIR: &str = "/var/lib/larder";
-
-/// The source of options that are arguments of the program.
-const COMMAND_LINE: &str = "command line";
 
 /// One line as it was typed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,6 +59,31 @@ impl Line {
         self.text = format!("{name} {}", quote(value));
     }
 
+    /// Enters it into a configuration. `seen` has the options of the earlier lines.
+    fn apply(
+        &self,
+        config: &mut Config,
+        seen: &mut BTreeSet<Option<OptionId>>,
+    ) -> Result<(), String> {
+        let Some((name, words)) = self.words.split_first() else { return Ok(()) };
+        if let Some(reason) = lacking::directive(name) {
+            return Err(reason.to_owned());
+        }
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        match name.to_ascii_lowercase().as_str() {
+            "loadmodule" => lacking::module(&words).map(drop),
+            "rename-command" => take_rename(config, &words),
+            // What it says is for whoever knows the commands: see `each_user`.
+            "user" if !words.is_empty() => Ok(()),
+            "user" => Err("Bad directive or wrong number of arguments".to_owned()),
+            retired if RETIRED.contains(&retired) && words.len() == 1 => Ok(()),
+            _ => {
+                let is_first = seen.insert(options::find(name).map(|(id, _, _)| id));
+                config.take_line(name, &words, is_first).map_err(|reason| self.advised(&reason))
+            }
+        }
+    }
+
     /// The reason, and what was probably meant.
     fn advised(&self, reason: &str) -> String {
         match meant::advice(&self.words, self.source == COMMAND_LINE) {
@@ -74,6 +98,7 @@ impl Line {
             line: self.number,
             text: self.text.clone(),
             reason,
+            others: Vec::new(),
         }
     }
 }
@@ -82,6 +107,8 @@ impl Line {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RawConfig {
     lines: Vec<Line>,
+    /// The lines that could not be split into words. Reading goes on after them, so that one error names them all.
+    unreadable: Vec<LoadError>,
     /// The main file, for CONFIG REWRITE; `None` without one.
     pub path: Option<PathBuf>,
     /// What came from the standard input, which can be read once only.
@@ -102,48 +129,6 @@ enum Source {
     File(PathBuf),
     Text { name: String, text: Vec<u8> },
     Options(Vec<String>),
-}
-
-/// A line that cannot be used.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LoadError {
-    /// File, command line or standard input.
-    pub source: String,
-    /// From 1; 0 = the source as a whole.
-    pub line: usize,
-    /// The line itself.
-    pub text: String,
-    /// What is wrong with it.
-    pub reason: String,
-}
-
-impl fmt::Display for LoadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let version = env!("CARGO_PKG_VERSION");
-        writeln!(f, "\n*** FATAL CONFIG FILE ERROR (Larder {version}) ***")?;
-        match (self.source.as_str(), self.line) {
-            (COMMAND_LINE, _) => writeln!(f, "Reading the {COMMAND_LINE}")?,
-            (source, 0) => writeln!(f, "Reading the configuration file {source}")?,
-            (source, line) => {
-                writeln!(f, "Reading the configuration file {source}, at line {line}")?
-            }
-        }
-        if !self.text.is_empty() {
-            writeln!(f, ">>> '{}'", shown(&self.text))?;
-        }
-        write!(f, "{}", self.reason)
-    }
-}
-
-impl std::error::Error for LoadError {}
-
-/// The line without the secret that it may hold.
-fn shown(text: &str) -> String {
-    let name = text.split_whitespace().next().unwrap_or_default().trim_matches(['"', '\'']);
-    if !meant::is_secret(name) {
-        return text.to_owned();
-    }
-    format!("{} ****", name.split(['=', ':']).next().unwrap_or_default())
 }
 
 impl RawConfig {
@@ -177,7 +162,7 @@ impl RawConfig {
         if let Some(others) = reads_stdin {
             let mut text = Vec::new();
             if let Err(error) = std::io::stdin().read_to_end(&mut text) {
-                return Err(whole("stdin", format!("Can't read it: {error}")));
+                return Err(LoadError::whole("stdin", format!("Can't read it: {error}")));
             }
             raw.read(Source::Text { name: "stdin".to_owned(), text: text.clone() })?;
             raw.input = text;
@@ -241,37 +226,44 @@ impl RawConfig {
             Source::Options(arguments) => self.read_options(arguments)?,
         }
         self.sources.push(source);
-        Ok(())
+        if self.unreadable.is_empty() {
+            return Ok(());
+        }
+        let mut faults = std::mem::take(&mut self.unreadable);
+        faults.extend(self.apply_lines(&mut Config::default()));
+        LoadError::join(faults)
     }
 
     fn read_file(&mut self, path: &Path, depth: usize) -> Result<(), LoadError> {
         let source = path.display().to_string();
         match std::fs::read(path) {
             Ok(text) => self.read_text(&source, &text, depth),
-            Err(error) => Err(whole(&source, format!("Can't open config file: {error}"))),
+            Err(error) => {
+                Err(LoadError::whole(&source, format!("Can't open config file: {error}")))
+            }
         }
     }
 
     fn read_text(&mut self, source: &str, text: &[u8], depth: usize) -> Result<(), LoadError> {
         let text = no_configuration(text).map_or_else(|| text::decode(text), Err);
-        let text = text.map_err(|reason| whole(source, reason.to_owned()))?;
+        let text = text.map_err(|reason| LoadError::whole(source, reason.to_owned()))?;
         for (at, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let line = line.trim_ascii();
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
-            let fault = |reason: &str| LoadError {
-                source: source.to_owned(),
-                line: at + 1,
-                text: String::from_utf8_lossy(line).into_owned(),
-                reason: reason.to_owned(),
-            };
-            let words = split_words(line)
-                .ok_or_else(|| fault("Unbalanced quotes in configuration line"))?;
-            let words: Result<Vec<String>, _> = words.into_iter().map(String::from_utf8).collect();
-            let words = words.map_err(|_| fault("The line is not valid UTF-8"))?;
+            let words = split_words(line).ok_or("Unbalanced quotes in configuration line");
+            let words = words.and_then(|words| {
+                let words: Result<Vec<_>, _> = words.into_iter().map(String::from_utf8).collect();
+                words.map_err(|_| "The line is not valid UTF-8")
+            });
             let text = String::from_utf8_lossy(line).into_owned();
-            let mut line = Line { source: source.to_owned(), number: at + 1, text, words };
+            let mut line =
+                Line { source: source.to_owned(), number: at + 1, text, words: Vec::new() };
+            match words {
+                Ok(words) => line.words = words,
+                Err(reason) => self.unreadable.push(line.fault(reason.to_owned())),
+            }
             line.expand_folders();
             self.take(line, depth)?;
         }
@@ -280,7 +272,7 @@ impl RawConfig {
 
     /// Keeps a line, or follows it if it is an include.
     fn take(&mut self, line: Line, depth: usize) -> Result<(), LoadError> {
-        if self.lines.len() >= LINES_MAX {
+        if self.lines.len() + self.unreadable.len() >= LINES_MAX {
             return Err(line.fault("Too many lines".to_owned()));
         }
         match line.words.as_slice() {
@@ -325,7 +317,10 @@ impl RawConfig {
                 parts.filter(|parts| !matches!(parts, Ok(parts) if parts.is_empty()))
             else {
                 let option = shown(option.trim_start());
-                return Err(whole("command line", format!("Can't read the option '--{option}'")));
+                return Err(LoadError::whole(
+                    "command line",
+                    format!("Can't read the option '--{option}'"),
+                ));
             };
             // `--save --port 1` means no save points; any other name takes the next word, whatever it is.
             let is_bare_save = parts.len() == 1 && option.trim().eq_ignore_ascii_case("save");
@@ -371,41 +366,19 @@ impl RawConfig {
     /// Gives every line its meaning.
     ///
     /// # Errors
-    /// For the first line that names no option or has a bad value.
+    /// For all lines that name no option or have a bad value.
     pub fn parse(&self) -> Result<Config, LoadError> {
         let mut config = Config::default();
-        let mut seen = Vec::new();
-        for line in &self.lines {
-            let Some((name, words)) = line.words.split_first() else { continue };
-            if let Some(reason) = lacking::directive(name) {
-                return Err(line.fault(reason.to_owned()));
-            }
-            let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            let taken = match name.to_ascii_lowercase().as_str() {
-                "loadmodule" => lacking::module(&words).map(drop),
-                "rename-command" => take_rename(&mut config, &words),
-                // What it says is for whoever knows the commands: see `each_user`.
-                "user" if !words.is_empty() => Ok(()),
-                "user" => Err("Bad directive or wrong number of arguments".to_owned()),
-                retired if RETIRED.contains(&retired) && words.len() == 1 => Ok(()),
-                _ => {
-                    let id = options::find(name).map(|(id, _, _)| id);
-                    let first = !seen.contains(&id);
-                    seen.push(id);
-                    let taken = config.take_line(name, &words, first);
-                    taken.map_err(|reason| line.advised(&reason))
-                }
-            };
-            taken.map_err(|reason| line.fault(reason))?;
-        }
+        let mut faults = self.apply_lines(&mut config);
         // Only what holds in the end is asked for: services start with a file and `--daemonize no` after it.
-        for line in &self.lines {
-            let name = line.words.first().map(String::as_str).unwrap_or_default();
-            if let Some(reason) = config.refusal(name) {
-                let last = self.lines.iter().rfind(|other| other.names(name));
-                return Err(last.unwrap_or(line).fault(reason.into_owned()));
+        for (_, row) in options::all() {
+            if let Some(reason) = config.refusal(row.name)
+                && let Some(line) = self.lines.iter().rfind(|line| line.names(row.name))
+            {
+                faults.push(line.fault(reason.into_owned()));
             }
         }
+        LoadError::join(faults)?;
         let config = config.settle();
         if let Some((name, reason)) = config.conflict()
             && let Some(line) = self.lines.iter().rfind(|line| line.names(name))
@@ -415,22 +388,28 @@ impl RawConfig {
         Ok(config)
     }
 
+    /// Enters all lines into a configuration, and returns the errors of those that it cannot take.
+    fn apply_lines(&self, config: &mut Config) -> Vec<LoadError> {
+        let mut seen = BTreeSet::new();
+        let fault = |line: &Line| Some(line.fault(line.apply(config, &mut seen).err()?));
+        self.lines.iter().filter_map(fault).collect()
+    }
+
     /// Hands each line `user` to `take`: the name and the rules.
     ///
     /// # Errors
-    /// For the first line that `take` refuses.
+    /// For all lines that `take` refuses.
     pub fn each_user(
         &self,
         mut take: impl FnMut(&str, &[String]) -> Result<(), String>,
     ) -> Result<(), LoadError> {
-        for line in &self.lines {
-            if let [directive, name, rules @ ..] = line.words.as_slice()
-                && directive.eq_ignore_ascii_case("user")
-            {
-                take(name, rules).map_err(|reason| line.fault(reason))?;
+        let fault = |line: &Line| match line.words.as_slice() {
+            [directive, name, rules @ ..] if directive.eq_ignore_ascii_case("user") => {
+                Some(line.fault(take(name, rules).err()?))
             }
-        }
-        Ok(())
+            _ => None,
+        };
+        LoadError::join(self.lines.iter().filter_map(fault).collect())
     }
 
     /// The users that an included file, the standard input or the command line declares, each with that source.
@@ -471,10 +450,6 @@ fn no_configuration(text: &[u8]) -> Option<&'static str> {
         ),
         _ => None,
     }
-}
-
-fn whole(source: &str, reason: String) -> LoadError {
-    LoadError { source: source.to_owned(), line: 0, text: String::new(), reason }
 }
 
 fn take_rename(config: &mut Config, words: &[&str]) -> Result<(), String> {

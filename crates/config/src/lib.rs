@@ -5,6 +5,7 @@ pub mod file;
 pub mod folder;
 pub mod key_groups;
 mod lacking;
+mod load_error;
 pub mod machine;
 pub mod meant;
 pub mod options;
@@ -22,7 +23,8 @@ pub mod values;
 /// one in HELLO and INFO. RDB files always name this one, because Larder recognises its own files by it.
 pub const REDIS_VERSION: &str = "7.4.0";
 
-pub use file::{LoadError, RawConfig};
+pub use file::RawConfig;
+pub use load_error::LoadError;
 pub use options::{Change, Kind, OptionId, Row, Support};
 pub use typed::{Config, SetError};
 pub use values::{

@@ -88,6 +88,32 @@ fn bad_lines_name_their_place() {
 }
 
 #[test]
+fn an_error_names_all_bad_lines() {
+    let lines = |text: &str| -> Vec<usize> {
+        let error = RawConfig::from_text("test", text.as_bytes()).and_then(|raw| raw.parse());
+        error.unwrap_err().all().map(|it| it.line).collect()
+    };
+    assert_eq!(lines("nonsense 1\nport 1\nhz many\nimport-mode yes\npreload-file a"), [1, 3, 4, 5]);
+    assert_eq!(lines("port \"1\nhz 1\ndir 'a\nnonsense 1"), [1, 3, 4]);
+    let text = refused("nonsense 1\nrequirepass a secret");
+    assert!(text.contains("'nonsense 1'") && text.contains("'requirepass ****'"), "{text}");
+    assert!(refused(&"nonsense\n".repeat(60)).ends_with("either: 10"));
+}
+
+#[test]
+fn the_lines_that_redis_8_12_ships_load() {
+    load(
+        "backupdirname \"backupdir\"\nbackup-sealed-ttl 0\noff-cpu-tracking yes\nhash-min-template-entries 0\n\
+         hash-max-template-entries 0\nhash-rdb-load-min-template-entries 0\nhash-rdb-load-max-template-entries 0\n\
+         hash-rdb-load-template-disassembly-threshold 0\ncluster-enabled yes\ncluster-bus-port-protected-mode no\n\
+         repl-compression 0\nrepl-compression-max-latency 100",
+    );
+    let protected = "cluster-enabled yes\ncluster-bus-port-protected-mode yes\n";
+    assert!(refused(protected).contains("needs tls-cluster"));
+    load(&format!("{protected}tls-cluster yes"));
+}
+
+#[test]
 fn options_of_other_servers_load_or_say_what_is_missing() {
     let config = load(
         "array-slice-size 4096\narray-sparse-kmax 10\narray-sparse-kmin 5\nserver-threads 3\n\

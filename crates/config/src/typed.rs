@@ -1,12 +1,13 @@
 //! [`Config`]: one snapshot of all options, the supported ones as plain fields; CONFIG GET as a pure
 //! function. It must never know files, nor who asks.
 
+mod conflicts;
 mod setting;
 
 use larder_base::glob;
 
 pub use self::setting::SetError;
-use super::key_groups::{self, KeyGroups};
+use super::key_groups::KeyGroups;
 use super::options::{self, Kind, OptionId, Row, Support};
 use super::split::split_words;
 use super::user_limits::{self, LimitsByUser, UserLimits};
@@ -71,6 +72,8 @@ config! {
     tls_auth_clients_user: TlsUser = "tls-auth-clients-user",
     /// Between the nodes of a cluster.
     tls_cluster: bool = "tls-cluster",
+    /// A cluster node runs only with `tls_cluster`.
+    cluster_bus_port_protected_mode: bool = "cluster-bus-port-protected-mode",
     /// Towards the primary.
     tls_replication: bool = "tls-replication",
     /// Outgoing links check the name in the certificate.
@@ -587,21 +590,6 @@ impl Default for Config {
 }
 
 impl Config {
-    /// An option whose value the other options do not allow, and the reason.
-    pub(super) fn conflict(&self) -> Option<(&'static str, &'static str)> {
-        let last_db = self.key_groups.rules().into_iter().filter_map(|rule| rule.db).max();
-        if last_db.is_some_and(|db| usize::from(db) >= self.databases_in_use()) {
-            return Some((
-                key_groups::OPTION,
-                "db= names a database that this server lacks. Raise databases, or cluster-databases in a cluster",
-            ));
-        }
-        (!self.cluster_seeds.is_empty() && self.cluster_secret.is_empty()).then_some((
-            "cluster-seeds",
-            "cluster-seeds needs a cluster-secret, so that only your own nodes join. Set the same secret on all nodes",
-        ))
-    }
-
     /// The same configuration with another primary, as REPLICAOF sets it.
     #[must_use]
     pub fn with_primary(&self, primary: Option<(String, u16)>) -> Config {

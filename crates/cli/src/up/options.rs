@@ -241,9 +241,13 @@ fn parse(
     Ok((raw, config))
 }
 
-/// Names the wrong option, without its value: a misspelled option may hold a password.
 fn describe(error: &LoadError) -> String {
-    let LoadError { source, line, text, reason } = error;
+    error.all().map(describe_line).collect::<Vec<_>>().join("\n")
+}
+
+/// Names the wrong option, without its value: a misspelled option may hold a password.
+fn describe_line(error: &LoadError) -> String {
+    let LoadError { source, line, text, reason, .. } = error;
     let name = text.split([' ', '\t', '=', ':']).next().unwrap_or_default();
     if name.is_empty() {
         return format!("{source}: {reason}");

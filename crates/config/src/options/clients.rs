@@ -112,7 +112,7 @@ pub(super) static ROWS: &[Row] = &[
         "search-default-dialect",
         Kind::Integer(1, 4),
         "1",
-        "The query grammar of FT.SEARCH and FT.AGGREGATE, unless a query has the option DIALECT. With 1, vector queries are still read in dialect 2.",
+        "The query grammar of FT.SEARCH and FT.AGGREGATE, unless a query has the option DIALECT. With 1, vector queries and clients that get Valkey's replies still use dialect 2.",
     ),
     Row::new(
         "search-timeout",

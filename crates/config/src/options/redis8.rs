@@ -4,6 +4,8 @@
 use super::{INT, Kind, LONG, Row};
 
 const NO_ARRAYS: &str = "there is no array type";
+const NO_BACKUP: &str = "it tunes the command BACKUP; use 'larder backup' here";
+const NO_TEMPLATES: &str = "small hashes share the names of their fields without a setting";
 const NO_MIGRATION: &str = "it tunes CLUSTER MIGRATION; slots move by CLUSTER MIGRATESLOTS here";
 const ONE_CONNECTION: &str = "the primary keeps the stream until the full sync is over";
 const SLOWLOG_ENTRY: &str = "an entry of the slow log keeps 32 arguments of 128 bytes";
@@ -37,6 +39,22 @@ pub(super) static ROWS: &[Row] = &[
         "Elements below which a slice becomes sparse.",
     )
     .harmless(NO_ARRAYS),
+    Row::new("backupdirname", Kind::Text, "backupdir", "The folder for the files of BACKUP.")
+        .immutable()
+        .harmless(NO_BACKUP),
+    Row::new(
+        "backup-sealed-ttl",
+        Kind::Integer(0, i64::MAX),
+        "0",
+        "Seconds after which a sealed backup is deleted; 0 = never.",
+    )
+    .harmless(NO_BACKUP),
+    Row::new(
+        "cluster-bus-port-protected-mode",
+        Kind::Bool,
+        "no",
+        "A cluster node refuses to run without tls-cluster.",
+    ),
     Row::new(
         "cluster-compatibility-sample-ratio",
         Kind::Integer(0, 100),
@@ -74,6 +92,11 @@ pub(super) static ROWS: &[Row] = &[
     )
     .hidden()
     .harmless(NO_MIGRATION),
+    Row::new("hash-min-template-entries", Kind::Integer(0, i64::MAX), "0", "Fields from which a hash shares their names; 0 = never.").harmless(NO_TEMPLATES),
+    Row::new("hash-max-template-entries", Kind::Integer(0, i64::MAX), "0", "Fields above which a hash does not share their names; 0 = no limit.").harmless(NO_TEMPLATES),
+    Row::new("hash-rdb-load-min-template-entries", Kind::Integer(0, i64::MAX), "0", "The same lower bound while a snapshot is loaded.").harmless(NO_TEMPLATES),
+    Row::new("hash-rdb-load-max-template-entries", Kind::Integer(0, i64::MAX), "0", "The same upper bound while a snapshot is loaded.").harmless(NO_TEMPLATES),
+    Row::new("hash-rdb-load-template-disassembly-threshold", Kind::Integer(0, i64::MAX), "0", "Loaded hashes that must have the same fields to share their names.").harmless(NO_TEMPLATES),
     Row::new(
         "key-memory-histograms",
         Kind::Bool,
@@ -91,6 +114,19 @@ pub(super) static ROWS: &[Row] = &[
     .later("expiry works the same inside and outside transactions"),
     Row::new("lookahead", Kind::Integer(1, INT), "16", "Pipelined commands that are parsed ahead.")
         .harmless("pipelined keys are fetched ahead without a setting"),
+    Row::new("off-cpu-tracking", Kind::Bool, "yes", "The slow log has the CPU time of commands.")
+        .harmless("the slow log has only the elapsed time"),
+    Row::new("preload-file", Kind::Text, "", "A file that is loaded instead of the usual ones.")
+        .immutable()
+        .later("a server loads only its own files; use 'larder restore', or name the file by 'dir' and 'dbfilename'"),
+    Row::new(
+        "repl-compression-max-latency",
+        Kind::Integer(0, i64::MAX),
+        "100",
+        "Milliseconds for which compressed replication data may wait.",
+    )
+    .hidden()
+    .harmless("the replication stream is not compressed"),
     Row::new(
         "repl-rdb-channel",
         Kind::Bool,
@@ -132,6 +168,13 @@ pub(super) static ROWS: &[Row] = &[
         "100",
         "Idempotent IDs that a stream remembers for each producer.",
     ),
+    Row::new(
+        "tls-expected-peer-name",
+        Kind::Text,
+        "",
+        "Names of which another server's certificate must have one.",
+    )
+    .later("the names in the certificates of other servers cannot be listed; use a CA that signs only your servers"),
     Row::new("tls-groups", Kind::Text, "", "Groups for the key exchange of TLS; empty = all.")
         .hidden()
         .later("the groups for the key exchange cannot be chosen"),

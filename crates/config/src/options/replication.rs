@@ -70,6 +70,7 @@ pub(super) static ROWS: &[Row] = &[
         "no",
         "Compresses the replication stream.",
     )
+    .synonyms(&[("0", "no")])
     .later("Larder does not compress replication"),
     Row::new(
         "dual-channel-replication-enabled",
