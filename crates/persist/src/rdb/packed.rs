@@ -210,14 +210,12 @@ fn listpack_element<'a>(cursor: &mut Cursor<'a>, first: u8) -> Option<Text<'a>> 
 /// The length of the element that began at `start` follows, to be read backwards, seven bits a byte.
 fn skip_back_length(cursor: &mut Cursor<'_>, start: usize) -> Option<()> {
     let len = cursor.at - start;
-    // The borders are one less than seven bits a byte would allow, but for the first: so they are written.
-    let groups = match len {
-        0..=127 => 1,
-        128..16_383 => 2,
-        16_383..2_097_151 => 3,
-        2_097_151..268_435_455 => 4,
-        _ => 5,
-    };
+    let mut groups = len.max(1).ilog2() / 7 + 1;
+    // Most releases write a leading zero before the largest length of two, three or four bytes. Valkey 9.1.0 to 9.1.2 and Redis
+    // 8.8.0 to 8.10.2 do not.
+    if matches!(len, 16_383 | 2_097_151 | 268_435_455) && cursor.bytes.get(cursor.at) == Some(&0) {
+        groups += 1;
+    }
     for group in (0..groups).rev() {
         let part = len >> (7 * group) & 0x7f;
         let mark = if group + 1 == groups { 0 } else { 0x80 };

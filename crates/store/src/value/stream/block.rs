@@ -312,9 +312,7 @@ impl Block {
     /// Foreign bytes as a block, if they are one in every respect. Also tells whether its ids ascend from its own. After XSETID,
     /// that may hold only for its live entries.
     pub fn checked(base: StreamId, bytes: Vec<u8>) -> Option<(Block, bool)> {
-        if !listpack::is_whole(&bytes) {
-            return None;
-        }
+        let bytes = listpack::checked(bytes)?;
         let head = Head::of(&bytes)?;
         let block = Block { base, bytes: Bytes::Open(Arc::new(bytes)) };
         let (mut at, mut live, mut deleted) = (head.entries_at, 0, 0);

@@ -204,6 +204,37 @@ pub(super) fn before(bytes: &[u8], at: usize) -> Option<usize> {
     None
 }
 
+/// Foreign bytes as a whole listpack in the usual form, if they are one.
+pub(super) fn checked(bytes: Vec<u8>) -> Option<Vec<u8>> {
+    if is_whole(&bytes) { Some(bytes) } else { with_usual_sizes(&bytes).filter(|it| is_whole(it)) }
+}
+
+/// Valkey 9.1.0 to 9.1.2 and Redis 8.8.0 to 8.10.2 write the sizes at the borders of [`size_len`] without their leading zero, which
+/// earlier releases cannot read. This adds it.
+fn with_usual_sizes(bytes: &[u8]) -> Option<Vec<u8>> {
+    if usize::try_from(u32::from_le_bytes(array(bytes, 0))) != Ok(bytes.len()) {
+        return None;
+    }
+    let (mut usual, mut at) = (bytes.get(..HEAD)?.to_vec(), HEAD);
+    while let Some(after) = skip(bytes, at) {
+        let border = [16_383, 2_097_151, 268_435_455].into_iter().find(|size| {
+            at + size + size_len(*size) == after && bytes.get(at + size) == Some(&0x7f)
+        });
+        if let Some(size) = border {
+            usual.extend_from_slice(bytes.get(at..at + size)?);
+            usual.extend_from_slice(&[0, 0xff]);
+            usual.extend_from_slice(bytes.get(at + size + 1..after - 1)?);
+            at = after - 1;
+        } else {
+            usual.extend_from_slice(bytes.get(at..after)?);
+            at = after;
+        }
+    }
+    usual.extend_from_slice(bytes.get(at..)?);
+    set_head(&mut usual, u16::from_le_bytes(array(bytes, 4)).into());
+    Some(usual)
+}
+
 /// Whether foreign bytes are a whole listpack, readable in both directions.
 pub(super) fn is_whole(bytes: &[u8]) -> bool {
     let told = u32::from_le_bytes(array(bytes, 0));
@@ -260,6 +291,24 @@ mod tests {
                 prop_assert_eq!(at, place);
             }
             prop_assert_eq!(before(&bytes, at), None);
+        }
+    }
+
+    #[test]
+    fn a_size_without_its_leading_zero_gets_one() {
+        for size in [16_383, 2_097_151] {
+            let mut usual = empty();
+            extend(&mut usual, 2, |bytes| {
+                push_text(bytes, &vec![b'v'; size - 5]);
+                push_integer(bytes, 7);
+            });
+            let mut short = usual.clone();
+            short.splice(HEAD + size..HEAD + size + 2, [0x7f]);
+            assert_eq!(checked(short.clone()), None, "its head has another length");
+            set_head(&mut short, 2);
+            assert!(checked(short.clone()) == Some(usual));
+            short[HEAD + size + 1] = 0xfe;
+            assert_eq!(checked(short), None);
         }
     }
 
