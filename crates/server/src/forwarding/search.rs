@@ -40,7 +40,7 @@ pub fn plan(
     let args = request.args;
     let index = turn.server.search.find(args.at(1));
     let dialect = turn.server.dialects.of(client.session.audience);
-    let mut query_dialect = turn.server.node.config().search_default_dialect;
+    let mut query_dialect = queries::default_dialect(turn.server, &client.session);
     let usual_deadline = *deadline;
     let mut query = |kind| {
         let index =

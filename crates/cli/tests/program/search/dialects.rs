@@ -7,6 +7,8 @@ use crate::harness::larder;
 const CREATE: &str = "FT.CREATE i PREFIX 1 d: NOSTOPWORDS WITHOFFSETS MINSTEMSIZE 4 SCHEMA g TAG t TEXT NOSUFFIXTRIE \
                       v VECTOR FLAT 6 TYPE UINT8 DIM 4 DISTANCE_METRIC L2";
 const NEAREST: &str = "FT.SEARCH i '*=>[KNN 1 @v $q]' PARAMS 2 q 0001 RETURN 1 g";
+/// Dialect 1 negates both clauses, and finds both keys.
+const NEGATED: &str = "FT.SEARCH i '-@g:{a} @g:{b}' NOCONTENT";
 const MISSING: &str = "Index with name 'none' not found in database 0";
 
 fn connect(port: u16, library: &str) -> Client {
@@ -38,6 +40,8 @@ fn expect_valkey(client: &mut Client) {
     let renamed = NEAREST.replace("1 g", "3 __v_score AS d");
     assert_eq!(raw(client, &renamed), "*3 :1 $3 d:1 *4 $9 __v_score $1 1 $1 d $1 1");
     assert_eq!(raw(client, "FT.AGGREGATE i the LOAD 1 g ALLSHARDS"), "*2 :1 *2 $1 g $1 a");
+    assert_eq!(raw(client, NEGATED), "*2 :1 $3 d:2");
+    assert!(raw(client, &format!("{NEGATED} DIALECT 1")).starts_with("*3 :2"));
     assert_eq!(raw(client, "FT._LIST"), "*1 +i");
     assert_eq!(raw(client, "JSON.TYPE j $"), "*1 $5 array");
     let info = raw(client, "FT.INFO i");
@@ -56,6 +60,7 @@ fn expect_valkey(client: &mut Client) {
 #[track_caller]
 fn expect_redis(client: &mut Client) {
     assert!(raw(client, NEAREST).contains("+extra_attributes %1 $1 g $1 a"));
+    assert!(raw(client, NEGATED).contains("+total_results :2"));
     assert_eq!(raw(client, "FT._LIST"), "~1 +i");
     assert_eq!(raw(client, "JSON.TYPE j $"), "*1 *1 $5 array");
     assert!(!client.ask("INFO server").contains("valkey_version"));

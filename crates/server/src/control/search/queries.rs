@@ -118,6 +118,15 @@ pub fn parse(
     Ok(request)
 }
 
+/// The grammar of a session's queries that name none. Valkey has only dialect 2, so a client that gets its replies gets that too.
+pub fn default_dialect(server: &Server, session: &Session) -> usize {
+    let configured = server.node.config().search_default_dialect;
+    match server.dialects.of(session.audience) {
+        Dialect::Valkey => configured.max(2),
+        Dialect::Redis | Dialect::Mixed => configured,
+    }
+}
+
 /// Prepares a cursor for a session's query on an index.
 pub fn opening(server: &Server, session: &Session, index: &LiveIndex, random: u64) -> Opening {
     Opening {
@@ -154,8 +163,7 @@ pub fn run_local(
         Some(query) if Arc::ptr_eq(&query.index, &index) => query,
         earlier => {
             // The entry node of a cluster names the dialect of the query in each part, unless that is 1.
-            let dialect =
-                if slots.is_some() { 1 } else { server.node.config().search_default_dialect };
+            let dialect = if slots.is_some() { 1 } else { default_dialect(server, call.session) };
             let request = parse(server, call.session, kind, &index, words.from(1), dialect)?;
             index.count_query(call.runner.now);
             let began = earlier.map_or_else(Instant::now, |query| query.began);
