@@ -93,11 +93,11 @@ pub const COMMANDS: &[Command] = &[
     },
     Command {
         name: "move",
-        arity: 3,
+        arity: -3,
         flags: WRITE_FAST.or(Flags::WHOLE_KEYSPACE),
         keys: &[KeySpec::one(1, "RW access update")],
-        summary: "Moves a key to another database, unless the key already exists there.",
-        usage: "key db",
+        summary: "Moves a key to another database, unless the key exists there and REPLACE is not given.",
+        usage: "key db [REPLACE]",
         ..Command::data(Group::Generic, move_key, Rules::REPLACE.touches(Touches::TargetDatabase))
     },
     Command {
@@ -374,6 +374,10 @@ fn copy(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
 fn move_key(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let key = args.at(1);
     let home = ctx.keys.db();
+    let replaces = args.len() == 4 && args.is(3, "REPLACE");
+    if args.len() > 3 && !replaces {
+        return Err(CommandError::SYNTAX);
+    }
     let target = database(ctx, args.i32(2)?).ok_or(DB_RANGE)?;
     if target == home {
         return Err(CommandError::text("ERR source and destination objects are the same"));
@@ -383,7 +387,16 @@ fn move_key(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErr
         ctx.keys.select(target);
         let free = !ctx.keys.contains(key);
         ctx.keys.select(home);
-        if free && let Some(record) = ctx.keys.take_record(key) {
+        if (free || replaces)
+            && let Some(record) = ctx.keys.take_record(key)
+        {
+            // Replicas and readers of the AOF need not know the option.
+            if !free {
+                ctx.effects.replicate_as(&[b"COPY", key, key, b"DB", args.at(2), b"REPLACE"]);
+                ctx.effects.replicate_as(&[b"DEL", key]);
+            } else if replaces {
+                ctx.effects.replicate_as(&[b"MOVE", key, args.at(2)]);
+            }
             // That the key is new there is told first, as Redis does.
             ctx.keys.select(target);
             ctx.keys.put_record(record);

@@ -10,6 +10,7 @@ pub mod bitmap;
 pub mod bloom;
 pub mod cache;
 mod cache_entry;
+pub mod conditions;
 pub mod context;
 pub mod cost;
 mod deadline;

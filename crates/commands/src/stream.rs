@@ -320,10 +320,18 @@ fn xsetid(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError
     Ok(Outcome::Done)
 }
 
-/// Counts and notifies a change that is none for WATCH and client-side caches: entries stay as they are.
+/// Counts and notifies a change that leaves the entries as they are.
 fn changed(ctx: &mut Context<'_>, key: &[u8], event: &'static str) {
-    ctx.keys.tally.dirty += 1;
+    count_changes(ctx, key, 1);
     ctx.keys.notify(key, CLASS, event);
+}
+
+/// Counts so many changes of a stream's groups or counters. Watchers and caches learn of any, as on Valkey 9.2.
+fn count_changes(ctx: &mut Context<'_>, key: &[u8], count: u64) {
+    if count > 0 {
+        ctx.keys.tally.dirty += count;
+        ctx.keys.touch_readers(key);
+    }
 }
 
 #[cfg(test)]

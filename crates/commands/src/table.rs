@@ -205,6 +205,8 @@ pub enum Begin {
     /// After the last of this word, as the command's options go: told by COMMAND GETKEYS, though not by
     /// COMMAND INFO. The second part are words that take arguments of their own, and how many.
     LastOption(&'static str, &'static [(&'static str, usize)]),
+    /// In each [condition](crate::conditions) of EXEC. Only COMMAND GETKEYS tells these.
+    Conditions,
     /// Cannot be told.
     Unknown,
 }
@@ -334,6 +336,9 @@ impl KeySpec {
                 }
                 None => return,
             },
+            Begin::Conditions => {
+                return crate::conditions::parse(args).flatten().for_each(|it| found(it.at));
+            }
             Begin::Unknown => return,
         };
         let (first, last, step) = match self.find {

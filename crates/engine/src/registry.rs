@@ -280,7 +280,9 @@ impl Registry {
 fn assert_consistent(command: &Command) {
     for row in std::iter::once(command).chain(command.subcommands) {
         let mut keys = row.keys.iter().filter(|spec| !spec.flags.contains("not_key")).peekable();
-        let is_routed_by_keys = matches!(row.rules.route, Route::Owner | Route::Split(_));
+        // EXEC is routed by its own keys and those of its queue.
+        let is_routed_by_keys = matches!(row.rules.route, Route::Owner | Route::Split(_))
+            || row.rules.commit == Commit::Transaction;
         assert!(
             keys.peek().is_none() || is_routed_by_keys,
             "{} is not routed by its keys",

@@ -158,12 +158,15 @@ impl Planner<'_> {
     pub fn transaction(
         &self,
         requests: &[Request<'_>],
+        exec: &Request<'_>,
         watch: Watch<'_>,
     ) -> Result<Option<Plan>, CommandError> {
         requests
             .iter()
             .try_for_each(|it| check(it, self.topology.is_one_shard, self.is_unsharded))?;
-        let mut slots = requests.iter().flat_map(Request::slots).chain(watch.slots.iter().copied());
+        let is_guarded = !watch.slots.is_empty() || !exec.keys.is_empty();
+        let guarded = watch.slots.iter().copied().chain(exec.slots());
+        let mut slots = requests.iter().flat_map(Request::slots).chain(guarded);
         let home = only_publishes(requests).then(message_slot);
         let home = home.or(self.is_unsharded.then_some(Slot::HOME)).or(self.topology.home);
         let slot = slots.next().or(home).ok_or(NO_SHARD)?;
@@ -171,7 +174,7 @@ impl Planner<'_> {
         let is_one_shard = self.topology.is_one_shard
             || self.is_unsharded && slot == Slot::HOME && !has_several_slots;
         if has_several_slots && !is_one_shard {
-            if !watch.slots.is_empty() {
+            if is_guarded {
                 return Err(CROSS_SLOT);
             }
             return match self.split(requests, slot) {
@@ -191,8 +194,9 @@ impl Planner<'_> {
             ..Part::of_words(target, &[b"MULTI"])
         };
         requests.iter().for_each(|request| self.add(&mut part, request));
-        part.add_words(&[b"EXEC"]);
-        let is_alone = !watch.slots.is_empty() || !is_one_shard && !is_pipelined(requests);
+        part.add_keys_of(exec);
+        part.add_words(&[&[&b"EXEC"[..]], exec.args.from(1)].concat());
+        let is_alone = is_guarded || !is_one_shard && !is_pipelined(requests);
         let mut plan = self.finish(Plan { is_alone, ..Plan::alone([part], join) });
         if requests.iter().any(Request::changes_replicas) {
             plan.is_alone = true;

@@ -65,7 +65,15 @@ fn read(difference: &str) -> Result<Vec<(String, String)>, String> {
         let (field, value) = text.split_once('=').ok_or(format!("not field=value: {text}"))?;
         Ok((field.to_owned(), value.to_owned()))
     };
-    values.split("; ").map(pair).collect()
+    let mut pairs: Vec<(String, String)> = Vec::new();
+    for part in values.split("; ") {
+        match pairs.last_mut().filter(|_| !part.contains('=')) {
+            // The field `keys` has semicolons itself.
+            Some((_, value)) => value.extend(["; ", part]),
+            None => pairs.push(pair(part)?),
+        }
+    }
+    Ok(pairs)
 }
 
 fn sorted<'a>(words: impl IntoIterator<Item = &'a str>) -> String {
@@ -100,7 +108,7 @@ fn keys(command: &Command) -> String {
             text.push_str(&match spec.begin {
                 Begin::Index(at) => format!("index {at}"),
                 Begin::Keyword(word, from) => format!("keyword {word} from {from}"),
-                Begin::LastOption(..) | Begin::Unknown => "unknown".to_owned(),
+                Begin::LastOption(..) | Begin::Conditions | Begin::Unknown => "unknown".to_owned(),
             });
             text.push_str(&match spec.find {
                 Find::Range { last, step, .. } => format!(" range last={last} step={step}"),

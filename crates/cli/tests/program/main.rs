@@ -68,6 +68,7 @@ mod migrate;
 mod mixed;
 #[cfg(debug_assertions)]
 mod module_types;
+mod newer_peers;
 mod no_loss;
 mod no_loss_restarts;
 mod old_peers;

@@ -293,7 +293,7 @@ impl<'a> Claiming<'a> {
 
     /// Reports what was done.
     fn finish(&self, ctx: &mut Context<'_>) -> Result<Outcome, CommandError> {
-        ctx.keys.tally.dirty += self.changes;
+        super::count_changes(ctx, self.claim.key, self.changes);
         if self.made_consumer {
             ctx.keys.notify(self.claim.key, CLASS, "xgroup-createconsumer");
         }
@@ -529,6 +529,6 @@ pub(super) fn xnack(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Co
         released += 1;
     }
     ctx.reply.count(released);
-    ctx.keys.tally.dirty += released as u64;
+    super::count_changes(ctx, claim.key, released as u64);
     Ok(Outcome::Done)
 }

@@ -114,7 +114,7 @@ fn delete(
     }
     replicate_for_ids(&mut ctx.effects, &[b"XDEL", key], &deleted);
     stream.set_impact(if deleted.is_empty() { Impact::Quiet } else { Impact::Changed });
-    ctx.keys.tally.dirty += acknowledged as u64;
+    super::count_changes(ctx, key, acknowledged as u64);
     if !deleted.is_empty() {
         ctx.keys.signal_members(key, CLASS, "xdel", deleted.len());
     }

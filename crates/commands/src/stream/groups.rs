@@ -252,6 +252,6 @@ pub(super) fn xack(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Com
     let group = ctx.keys.write_quietly::<Stream>(key)?.and_then(|stream| stream.group_mut(name));
     let done = group.map_or(0, |group| ids.iter().filter(|id| group.acknowledge(**id)).count());
     ctx.reply.count(done);
-    ctx.keys.tally.dirty += done as u64;
+    super::count_changes(ctx, key, done as u64);
     Ok(Outcome::Done)
 }

@@ -365,7 +365,7 @@ fn deliver(
         }
         ctx.effects.replicate_as(&[b"XGROUP", b"SETID", key, name, &last, b"ENTRIESREAD", &read]);
     }
-    ctx.keys.tally.dirty += delivered.len() as u64;
+    super::count_changes(ctx, key, delivered.len() as u64);
     if is_new {
         ctx.keys.notify(key, CLASS, "xgroup-createconsumer");
     }

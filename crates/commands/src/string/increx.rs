@@ -36,6 +36,8 @@ struct Options<'a> {
     expiry: Expiry,
     /// ENX: a TTL that the key has stays.
     only_first_ttl: bool,
+    /// NX or XX: whether the key must exist.
+    must_exist: Option<bool>,
 }
 
 impl<'a> Options<'a> {
@@ -66,6 +68,9 @@ impl<'a> Options<'a> {
                 }
                 _ if args.is(at, "SATURATE") && !options.saturates => {
                     (options.saturates, words) = (true, 1);
+                }
+                _ if (args.is(at, "NX") || args.is(at, "XX")) && options.must_exist.is_none() => {
+                    (options.must_exist, words) = (Some(args.is(at, "XX")), 1);
                 }
                 _ if args.is(at, "PERSIST") && !has_expiry && !options.only_first_ttl => {
                     (options.expiry, words) = (Expiry::Persist, 1);
@@ -196,14 +201,16 @@ fn increment<N: Number>(
         return Err(CommandError::text("ERR LBOUND can't be greater than UBOUND"));
     }
     let mut deadline = options.deadline(ctx, args)?;
-    let old = N::stored(stored(ctx, key)?)?;
+    let text = stored(ctx, key)?;
+    let is_skipped = options.must_exist.is_some_and(|wanted| wanted != text.is_some());
+    let old = N::stored(text)?;
     let (new, is_beyond) = match old.plus(step) {
         Some(sum) if sum.is_below(lower) => (lower, true),
         Some(sum) if upper.is_below(sum) => (upper, true),
         Some(sum) => (sum, false),
         None => (if step.is_below(N::ZERO) { lower } else { upper }, true),
     };
-    let is_refused = is_beyond && !options.saturates;
+    let is_refused = is_skipped || is_beyond && !options.saturates;
     let new = if is_refused { old } else { new };
     let applied = new.minus(old)?;
     ctx.reply.array(2);

@@ -212,7 +212,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         since: "8.8.0",
         summary: "Adds to the number in a key within bounds, and can set or remove its TTL.",
-        usage: "key [BYFLOAT float | BYINT integer] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]",
+        usage: "key [NX | XX] [BYFLOAT float | BYINT integer] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]",
         ..Command::data(Group::String, super::increx::increx, INCREX)
     },
     Command {

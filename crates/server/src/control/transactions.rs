@@ -8,7 +8,9 @@ use larder_base::Slot;
 use larder_base::rng::Rng;
 use larder_commands::cost::Estimate;
 use larder_commands::rules::{Commit, Forwarding, Replay, Route, Rules, Special};
-use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, KeySpec};
+use larder_commands::{
+    Args, Begin, Command, CommandError, Draft, Find, Flags, Group, KeySpec, conditions,
+};
 use larder_engine::{Engine, reporting};
 use larder_protocol::reply::Reply;
 use larder_script::Extent;
@@ -22,7 +24,7 @@ use crate::control::persistence;
 use crate::control::scripting::{self, Invocation};
 use crate::dispatch::listings;
 use crate::dispatch::outcome::Retry;
-use crate::dispatch::queue::{broken, resolve_one};
+use crate::dispatch::queue::{broken, discarded, resolve_one};
 use crate::dispatch::recorder::CompletedCommand;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::dispatch::{rights, running};
@@ -80,10 +82,13 @@ pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
         Command {
             name: "exec",
+            arity: -1,
+            keys: &[KeySpec { flags: "RO access", begin: Begin::Conditions, find: Find::Unknown }],
+            usage: "[IFEQ key value | IFNE key value | NX key | XX key] ...",
             since: "1.2.0",
             flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::SKIP_SLOWLOG),
             complexity: "Depends on commands in the transaction",
-            summary: "Runs the queued commands of a transaction as one atomic step.",
+            summary: "Runs the queued commands of a transaction as one atomic step, if all conditions hold.",
             ..BASE.with(
                 Rules::LOCAL
                     .commit(Commit::Transaction)
@@ -203,19 +208,19 @@ fn unwatch(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError>
 }
 
 /// An inspection is no use of the cache, so it neither counts as hits or misses nor protects its keys from eviction.
-fn exec(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
+fn exec(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     if !call.session.multi.as_ref().is_some_and(|multi| multi.is_inspection) {
-        return run_queue(call);
+        return run_queue(call, args);
     }
     let counts = (call.runner.stats.hits, call.runner.stats.misses);
     let no_touch = std::mem::replace(&mut call.session.modes.no_touch, true);
-    let result = run_queue(call);
+    let result = run_queue(call, args);
     (call.runner.stats.hits, call.runner.stats.misses) = counts;
     call.session.modes.no_touch = no_touch;
     result
 }
 
-fn run_queue(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
+fn run_queue(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let Some(mut multi) = call.session.multi.take() else {
         return Err(CommandError::text("ERR EXEC without MULTI"));
     };
@@ -225,24 +230,54 @@ fn run_queue(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
         forget_watches(&server.node.engine, call.session);
         return Err(broken(&multi));
     }
-    if call.others.is_some() {
+    let guards = Guards { watch: flag.as_deref(), conditions: args };
+    let result = if let Err(fault) = conditions::check(args) {
+        Err(fault)
+    } else if call.others.is_some() {
         call.in_exec = true;
         call.hear_first();
-        run_exclusive(call, multi, flag.as_deref());
+        let result = run_exclusive(call, multi, guards);
         call.in_exec = false;
         let dirty = persistence::modifications(call);
         save::begin_scheduled(server, dirty);
-    } else if !run_locked(call, &mut multi, flag.as_deref()) {
-        call.session.multi = Some(multi);
-        return Ok(());
-    }
+        result
+    } else {
+        let has_ended = run_locked(call, &mut multi, guards);
+        if matches!(has_ended, Ok(false)) {
+            call.session.multi = Some(multi);
+            return Ok(());
+        }
+        has_ended.map(drop)
+    };
     forget_watches(&server.node.engine, call.session);
-    Ok(())
+    result.map_err(|fault| discarded(&fault))
 }
 
-/// Runs a queue with all its slots, and those of the watched keys, locked at once. Each command is freed once it has run. False if
-/// the transaction has not begun, and is to be dispatched again.
-fn run_locked(call: &mut Call<'_, '_, '_>, multi: &mut Multi, flag: Option<&AtomicBool>) -> bool {
+/// What can keep a transaction from running.
+#[derive(Clone, Copy)]
+struct Guards<'g> {
+    /// It is set once a watched key has changed.
+    watch: Option<&'g AtomicBool>,
+    /// The request of EXEC.
+    conditions: Args<'g>,
+}
+
+impl Guards<'_> {
+    /// Whether the transaction may run. It leaves the view in the session's database.
+    fn pass(self, session: &Session, view: &mut View<'_>) -> Result<bool, CommandError> {
+        let changed = has_changed(session, view, self.watch);
+        view.select(session.db);
+        Ok(!changed && conditions::hold(self.conditions, view)?)
+    }
+}
+
+/// Runs a queue with all its slots, and those of its guards, locked at once. Each command is freed once it has run. False if the
+/// transaction has not begun, and is to be dispatched again.
+fn run_locked(
+    call: &mut Call<'_, '_, '_>,
+    multi: &mut Multi,
+    guards: Guards<'_>,
+) -> Result<bool, CommandError> {
     let server = call.runner.server;
     let (engine, db) = (&server.node.engine, call.session.db);
     // Finding the scripts of a large queue is long work itself.
@@ -253,16 +288,19 @@ fn run_locked(call: &mut Call<'_, '_, '_>, multi: &mut Multi, flag: Option<&Atom
     if extent == Some(Extent::Everything) {
         multi.plan.needs_exclusive = true;
         call.retry = Some(Retry::Exclusive);
-        return false;
+        return Ok(false);
     }
     let Some(_explorer) = scripting::explore(call, extent.unwrap_or(Extent::Declared)) else {
-        return false;
+        return Ok(false);
     };
     let watched = call.session.watches.keys.keys();
-    let watched: Vec<_> = watched.map(|(db, key)| (*db, Slot::of_key(key).get())).collect();
-    let slots = multi.plan.slots.iter().map(|slot| (db, *slot)).chain(watched);
+    let watched = watched.map(|(db, key)| (*db, &**key));
+    let compared = conditions::parse(guards.conditions).flatten().map(|it| (db, it.key));
+    let guarded: Vec<_> =
+        watched.chain(compared).map(|(db, key)| (db, Slot::of_key(key).get())).collect();
+    let slots = multi.plan.slots.iter().map(|slot| (db, *slot)).chain(guarded);
     let (mut out, mut rng);
-    let Some(mut view) = call.lock_slots(slots) else { return false };
+    let Some(mut view) = call.lock_slots(slots) else { return Ok(false) };
     let mut known = multi.plan.estimate;
     if let Some(script) = scripts.iter().flatten().next() {
         known = known
@@ -270,14 +308,14 @@ fn run_locked(call: &mut Call<'_, '_, '_>, multi: &mut Multi, flag: Option<&Atom
     }
     let queue = if multi.plan.depends_on_values && !is_large { &*multi.queue } else { &[] };
     if call.leaves(&mut view, |view| known.plus(estimate_values(engine, queue, view))) {
-        return false;
+        return Ok(false);
     }
-    let changed = has_changed(call.session, &mut view, flag);
-    view.select(db);
-    if changed {
+    let passes = guards.pass(call.session, &mut view);
+    if !matches!(passes, Ok(true)) {
         reporting::publish_changes(engine, &mut view, call.session.id, call.runner.ready);
+        passes?;
         call.reply().null_array();
-        return true;
+        return Ok(true);
     }
     call.reply().array(multi.queue.len());
     rng = Rng::new(call.runner.rng.next_u64());
@@ -291,7 +329,7 @@ fn run_locked(call: &mut Call<'_, '_, '_>, multi: &mut Multi, flag: Option<&Atom
         run_data(call, multi, view, (&mut out, &mut rng));
         call.session.out = out;
     }
-    true
+    Ok(true)
 }
 
 /// The code of each queued script, in order. It is looked up once, so that what runs is what the locks were chosen for.
@@ -414,17 +452,21 @@ fn has_changed(session: &Session, view: &mut View<'_>, flag: Option<&AtomicBool>
 }
 
 /// With control commands or such that touch undeclared keys: one by one, while nobody else runs.
-fn run_exclusive(call: &mut Call<'_, '_, '_>, multi: Multi, flag: Option<&AtomicBool>) {
+fn run_exclusive(
+    call: &mut Call<'_, '_, '_>,
+    multi: Multi,
+    guards: Guards<'_>,
+) -> Result<(), CommandError> {
     let server = call.runner.server;
     let db = call.session.db;
     let mut view =
         server.node.engine.keyspace.view_all(&server.node.engine.settings, db, call.runner.now);
-    let changed = has_changed(call.session, &mut view, flag);
+    let passes = guards.pass(call.session, &mut view);
     reporting::publish_changes(&server.node.engine, &mut view, call.session.id, call.runner.ready);
     drop(view);
-    if changed {
+    if !passes? {
         call.reply().null_array();
-        return;
+        return Ok(());
     }
     call.reply().array(multi.queue.len());
     let part = if multi.queue.len() == 1 { Part::Whole } else { Part::OfTransaction };
@@ -437,6 +479,7 @@ fn run_exclusive(call: &mut Call<'_, '_, '_>, multi: Multi, flag: Option<&Atomic
     if let Some(whole) = call.transaction.take() {
         whole.end();
     }
+    Ok(())
 }
 
 /// Checks the rights for a queued command, runs it and records it. `run` writes to the client, and returns whether that was an error.

@@ -82,7 +82,7 @@ impl CommandRunner<'_> {
                 verdict = place;
                 // The node that runs the request checks its own state, but it cannot know of this session's transaction.
                 if matches!(verdict, Verdict::Forwarded | Verdict::Deferred)
-                    && gates::check_transaction(session, request.entry).is_ok()
+                    && gates::check_transaction(session, request.entry, request.args).is_ok()
                 {
                     break;
                 }
@@ -246,7 +246,7 @@ impl Gate {
                 gates::check_settings(server, entry, args)?;
             }
             Gate::Monitor => gates::check_monitor(session, entry, args)?,
-            Gate::Transaction => gates::check_transaction(session, entry)?,
+            Gate::Transaction => gates::check_transaction(session, entry, args)?,
             Gate::Order => {
                 if server.node.engine.restrictions.has(Restriction::Departed) {
                     order::check(&server.node, session, request)?;

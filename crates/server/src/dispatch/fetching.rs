@@ -268,9 +268,9 @@ impl CommandRunner<'_> {
             return Ok(());
         };
         let found = match ended.map(queue::words_of) {
-            Some(words) => {
+            Some(words) => fetching.request(session.db, request).and_then(|()| {
                 fetching.requests(session.db, &queue::resolve(&self.server.node.engine, &words))
-            }
+            }),
             None => fetching.requests(session.db, std::slice::from_ref(request)),
         };
         fetching.verdict(found)

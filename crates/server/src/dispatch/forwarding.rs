@@ -62,7 +62,11 @@ pub(super) fn of_request(
     }
     let here = Here::of(server, session, now);
     let is_here = match &session.multi {
-        Some(multi) if entry.is_exec && !multi.broken => here.runs_transaction(session, multi),
+        Some(multi) if entry.is_exec && !multi.broken => here.runs_transaction(
+            session,
+            multi,
+            &Request::new(entry.command, args, here.is_unsharded),
+        ),
         Some(_) if here.has_all_slots() => true,
         Some(_) => return Site::Undecided,
         None if entry.command.rules.forwarding == Forwarding::Publish => publishes_here(server),
@@ -260,7 +264,7 @@ impl<'s> Here<'s> {
             && request.args.from(2).iter().all(is_known)
     }
 
-    fn runs_transaction(&self, session: &Session, multi: &Multi) -> bool {
+    fn runs_transaction(&self, session: &Session, multi: &Multi, exec: &Request<'_>) -> bool {
         if session.watches.is_remote {
             return false;
         }
@@ -269,14 +273,15 @@ impl<'s> Here<'s> {
         }
         let words = queue::words_of(multi);
         let requests = requests_of(&self.server.node.engine, session, &words);
-        if only_publishes(&requests) && session.watches.keys.is_empty() {
+        if only_publishes(&requests) && session.watches.keys.is_empty() && exec.keys.is_empty() {
             return publishes_here(self.server);
         }
         let keyspace = &self.server.node.engine.keyspace;
         let watched =
             session.watches.keys.keys().map(|(db, key)| keyspace.routing_slot_of(*db, key));
-        self.has_together(requests.iter().flat_map(Request::slots).chain(watched))
-            && requests.iter().all(|it| self.runs_queued(it))
+        self.has_together(
+            requests.iter().flat_map(Request::slots).chain(watched).chain(exec.slots()),
+        ) && requests.iter().all(|it| self.runs_queued(it))
     }
 
     fn runs_queued(&self, request: &Request<'_>) -> bool {

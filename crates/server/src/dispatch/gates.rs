@@ -149,8 +149,17 @@ pub(super) fn check_monitor(
 }
 
 #[inline]
-pub(super) fn check_transaction(session: &Session, entry: Entry) -> Result<(), CommandError> {
-    match session.multi.is_some() && entry.command.flags.has(Flags::NO_MULTI) {
+pub(super) fn check_transaction(
+    session: &Session,
+    entry: Entry,
+    args: Args<'_>,
+) -> Result<(), CommandError> {
+    // After CLIENT REPLY, the reply to EXEC would have fewer elements than it announces.
+    let is_barred = || {
+        entry.command.flags.has(Flags::NO_MULTI)
+            || entry.command.row(args).rules.has(Special::SetsReplyMode)
+    };
+    match session.multi.is_some() && is_barred() {
         true => Err(CommandError::text("ERR Command not allowed inside a transaction")),
         false => Ok(()),
     }

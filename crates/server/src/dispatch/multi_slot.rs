@@ -37,10 +37,15 @@ pub(super) fn note_request(server: &Server, session: &Session, request: &Request
         {
             return note(server, session, (request.entry.command.name, NO_OPTION));
         }
-        if !differ(multi.plan.slots.iter().copied().chain(watched)) {
+        let compared = request.keys.iter().map(|key| key.at.slot);
+        if !differ(multi.plan.slots.iter().copied().chain(watched).chain(compared)) {
             return;
         }
-        if session.watches.keys.is_empty() { "forward-split-transactions" } else { NO_OPTION }
+        if session.watches.keys.is_empty() && request.keys.is_empty() {
+            "forward-split-transactions"
+        } else {
+            NO_OPTION
+        }
     } else {
         let is_queued = session.multi.is_some();
         let option = match (row.rules.route_of(request.args), row.rules.forwarding) {

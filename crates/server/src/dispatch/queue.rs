@@ -19,7 +19,8 @@ pub fn broken(multi: &Multi) -> CommandError {
     multi.refusal.as_deref().map_or(BROKEN, discarded)
 }
 
-fn discarded(fault: &CommandError) -> CommandError {
+/// The reply to an EXEC that this error has kept from running.
+pub fn discarded(fault: &CommandError) -> CommandError {
     const DISCARDED: &[u8] = b"EXECABORT Transaction discarded because of: ";
     let text = fault.as_bytes();
     let reason = text.strip_prefix(b"ERR ").or(text.strip_prefix(DISCARDED)).unwrap_or(text);

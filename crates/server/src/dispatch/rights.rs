@@ -95,10 +95,14 @@ pub fn check_request(
                 return Ok(());
             }
             let queued = client.session.multi.as_ref();
-            if request.entry.is_exec && queued.is_some_and(|multi| multi.is_inspection) {
+            let has_conditions = request.entry.is_exec && !request.keys.is_empty();
+            let is_inspection = queued.is_some_and(|multi| multi.is_inspection);
+            if request.entry.is_exec && is_inspection && !has_conditions {
                 return Ok(());
             }
-            let db = queued.and_then(|multi| multi.selected).unwrap_or(client.session.db);
+            // Conditions are checked before any queued SELECT has run.
+            let selected = queued.and_then(|multi| multi.selected).filter(|_| !has_conditions);
+            let db = selected.unwrap_or(client.session.db);
             let judged = judge_sent(&server.node.engine, client, user, request, db);
             if judged.is_err() && is_urgent_for_node(server, user, request) {
                 return Ok(());

@@ -64,13 +64,17 @@ pub fn of_request(
     databases::check(server, session, request, false)?;
     let mask = server.node.engine.keyspace.routing_mask(databases::selected(session, request));
     let verdict = if let Some(first) = request.keys.first()
+        && !request.entry.is_exec
         && server.cluster.is_open(first.at.slot & mask)
         && request.keys.iter().all(|key| (key.at.slot ^ first.at.slot) & mask == 0)
         && server.cluster.is_before_deadline(now)
         && !forwarding::may_overtake(server, session)
     {
         Verdict::Served
-    } else if request.entry.is_exec && is_open_transaction(server, session, now) {
+    } else if request.entry.is_exec
+        && request.keys.is_empty()
+        && is_open_transaction(server, session, now)
+    {
         return Ok(Verdict::Served);
     } else {
         match look_closer(server, session, request, now, alone)? {

@@ -226,7 +226,13 @@ impl<'a> Base<'a> {
         };
         match value {
             ValueRef::Text(_) => {}
-            ValueRef::Stream(stream) => streams::write(&mut self.out, key, stream),
+            ValueRef::Stream(stream) => {
+                match streams::Deleted::of(stream) {
+                    Some(deleted) => streams::write(&mut self.out, key, stream, &deleted),
+                    None => self.restore(key, &payload),
+                }
+                streams::write_producers(&mut self.out, key, stream);
+            }
             ValueRef::Module(_) => self.restore(key, &payload),
             ValueRef::List(list) => list.iter().for_each(|element| self.member(&[element])),
             ValueRef::Set(set) => set.iter().for_each(|member| self.member(&[member])),

@@ -129,6 +129,7 @@ pub fn swap(engine: &Engine, a: DbIndex, b: DbIndex, now: Millis, ready: &mut Ve
     // Copies of the data hear of the exchange only after this.
     touch_watchers(engine, a, b, now);
     touch_watchers(engine, b, a, now);
+    tell_flushed(engine);
     for db in [a, b] {
         ready.extend(engine.blocked.waited_for(db));
     }

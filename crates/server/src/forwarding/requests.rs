@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use larder_base::Slot;
 use larder_commands::rules::{Forwarding, Replay, ScriptForm, Special};
-use larder_commands::{Args, CommandError, Flags, Group};
+use larder_commands::{Args, CommandError, Flags, Group, conditions};
 use larder_engine::registry::Entry;
 use larder_forward::join::Plan;
 use larder_forward::line::Caller;
@@ -76,7 +76,7 @@ impl Forwarder {
                 && lacks_session_shard(server, session)
         };
         match &session.multi {
-            Some(multi) if entry.is_exec && !watches => {
+            Some(multi) if entry.is_exec && !watches && args.len() == 1 => {
                 let words = words_of(multi);
                 let requests = requests_of(&server.node.engine, session, &words);
                 let runs_script = requests.iter().any(Request::runs_script);
@@ -125,7 +125,7 @@ impl Forwarder {
         &mut self,
         turn: Turn<'_>,
         (client, token): (&Client, u64),
-        entry: Entry,
+        (entry, args): (Entry, Args<'_>),
     ) -> bool {
         if entry.command.rules.forwarding == Forwarding::Confirms
             && awaits_successor(turn.server, &client.session.replication, turn.now)
@@ -134,10 +134,10 @@ impl Forwarder {
             return true;
         }
         // Planning ends the transaction, so one that runs alone must wait before that.
-        !self.view.topology.is_one_shard
-            && !client.connection.replies.is_empty()
+        !client.connection.replies.is_empty()
             && entry.is_exec
-            && runs_alone(turn.server, client)
+            && (args.len() > 1
+                || !self.view.topology.is_one_shard && runs_alone(turn.server, client))
     }
 
     /// Forwards a request that has passed the gate of the user's rights. `random` is a random number.
@@ -155,7 +155,7 @@ impl Forwarder {
         self.refresh(turn);
         self.update_profile(turn, client, token);
         self.end_watch(turn, client);
-        if self.cannot_plan_yet(turn, (client, token), entry) {
+        if self.cannot_plan_yet(turn, (client, token), (entry, args)) {
             return Taken::NotYet;
         }
         let session = &client.session;
@@ -173,7 +173,7 @@ impl Forwarder {
         let mut deadline = self.view.deadline(turn.now);
         let request = || Request::new(entry.command, args, is_unsharded);
         let planned = match entry.command.rules.forwarding {
-            _ if entry.is_exec => plan_transaction(turn.server, &planner, client),
+            _ if entry.is_exec => plan_transaction(turn.server, &planner, client, &request()),
             Forwarding::Search(form) => {
                 search::plan(turn, &planner, client, form, &request(), &mut deadline).map(Some)
             }
@@ -287,6 +287,7 @@ fn plan_transaction(
     server: &Server,
     planner: &Planner<'_>,
     Client { connection, session }: &mut Client,
+    exec: &Request<'_>,
 ) -> Result<Option<Plan>, CommandError> {
     let Some(multi) = session.multi.take() else {
         unreachable!("only an open transaction is forwarded")
@@ -305,6 +306,7 @@ fn plan_transaction(
     if multi.broken {
         return Err(queue::broken(&multi));
     }
+    conditions::check(exec.args).map_err(|fault| queue::discarded(&fault))?;
     let words = words_of(&multi);
     let requests = requests_of(&server.node.engine, session, &words);
     if requests.iter().any(|it| it.row.rules.forwarding == Forwarding::Confirms) {
@@ -312,7 +314,7 @@ fn plan_transaction(
             .map_err(|fault| queue::abort(server, session, &fault))?;
     }
     let wide_scripts = requests.iter().filter(|request| learn_script(server, request)).count();
-    let mut plan = planner.transaction(&requests, Watch { slots: &slots, place })?;
+    let mut plan = planner.transaction(&requests, exec, Watch { slots: &slots, place })?;
     if let Some(plan) = &mut plan {
         if wide_scripts > 0 {
             plan.require_whole_scripts();

@@ -69,7 +69,7 @@ pub enum Impact {
     Unchanged,
     /// Only clients, although the key is as it was, as after an LTRIM that removes nothing.
     Touched,
-    /// Only subscribers and MIGRATE: the key changed, but not for WATCH and caches, as when a consumer group reads a stream.
+    /// Only subscribers and MIGRATE: the key changed, but not for WATCH and caches, as when a consumer reads nothing new.
     Quiet,
     /// All of them.
     Changed,
@@ -398,6 +398,15 @@ impl View<'_> {
             && Interest(locked(&mut self.guards, guard).2.interest).has(Interest::BLOCKED)
         {
             self.report(key, What::Ready);
+        }
+    }
+
+    /// Reports a [quiet](Impact::Quiet) change to watchers and caches after all, without waking the clients that wait for the key.
+    pub fn touch_readers(&mut self, key: &[u8]) {
+        let Some(guard) = self.held(self.db, self.locate(key).slot) else { return };
+        let interest = self.keyspace.interest_in(&locked(&mut self.guards, guard).2);
+        if for_clients(interest, Impact::Touched).any(|what| what == What::Modified) {
+            self.report(key, What::Modified);
         }
     }
 

@@ -85,6 +85,11 @@ fn sample(parent: Option<&Command>, command: &Command) -> Vec<String> {
                 reach(&mut words, place(first + 2 * step));
                 words[place(index)] = "2".to_owned();
             }
+            (Begin::Conditions, _) => {
+                words.push("XX".to_owned());
+                let at = words.len();
+                key(&mut words, at);
+            }
             (Begin::Keyword(word, _) | Begin::LastOption(word, _), _) if word != "KEYS" => {
                 if word == "STREAMS" {
                     // Nothing but options may stand before it.
