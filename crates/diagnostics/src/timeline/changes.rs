@@ -173,10 +173,9 @@ impl Changes<'_> {
             }
         }
         for ((from, to), slots) in changes {
-            let was_replica = to.and_then(|id| old.node(id)).is_some_and(|node| node.is_replica);
             let which = slots_text(&slots);
             match (from.and_then(|id| old.node(id)), to.and_then(|id| new.node(id))) {
-                (from, Some(to)) if was_replica => {
+                (from, Some(to)) if is_failover(old, from, to) => {
                     let from = from.map(|from| format!(" from {}", name(from))).unwrap_or_default();
                     let text = format!("{} took over {which}{from}.", name(to));
                     self.add_fact(Kind::Failover, text, ["role", to.id.as_str(), "primary"]);
@@ -207,6 +206,15 @@ impl Changes<'_> {
         let moved = Some((from.id, to.id, Box::new(slots)));
         self.timeline.add(Event { fact, moved, ..Event::new(Kind::Move, text) }, self.now_ms);
     }
+}
+
+/// Whether `to` has succeeded the owner of some slots, which was `from` in the `old` table. News of a replica's promotion can arrive
+/// before its claim to the slots, so its former role alone does not tell.
+fn is_failover(old: &RoutingTable, from: Option<&RoutingNode>, to: &RoutingNode) -> bool {
+    let shard = from.and_then(|from| from.shard);
+    let before = old.node(to.id);
+    before.is_some_and(|node| node.is_replica)
+        || shard.is_some() && (shard == to.shard || shard == before.and_then(|node| node.shard))
 }
 
 /// A node that has met no other does not know its own address.
