@@ -2,6 +2,7 @@
 
 #![no_main]
 
+use larder_admin::keys::{name_of, pattern_of, readings};
 use larder_cluster::NodeId;
 use larder_diagnostics::history::{History, Sample};
 use larder_diagnostics::timeline::{Sight, Timeline};
@@ -11,7 +12,8 @@ use libfuzzer_sys::fuzz_target;
 fuzz_target!(|bytes: &[u8]| {
     let text = String::from_utf8_lossy(bytes);
     let _ = query::parameter(&text, "name");
-    assert!(query::name_of(&text).len() <= query::pattern_of(&text).len());
+    assert!(name_of(&text).len() <= pattern_of(&text).len());
+    assert_eq!(readings(bytes)[0], bytes);
     if let Some(sample) = Sample::parse(&text) {
         assert_eq!(Sample::parse(&sample.to_string()), Some(sample));
     }

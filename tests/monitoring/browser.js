@@ -11,6 +11,8 @@ import { chromium } from "playwright-core";
 import { PICTURE_FOLDER } from "./cluster.js";
 
 const SIZES = { wide: { width: 1360, height: 900 }, phone: { width: 375, height: 740 } };
+/** It is far from UTC, so that a time in UTC stands out. */
+export const TIME_ZONE = "Asia/Kolkata";
 
 const executablePath = execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
 const browser = await chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic"] });
@@ -31,7 +33,7 @@ export async function logIn(page, user, password) {
 
 /** Opens a page in a new window, and logs in. The browser does not know a profile's CA. */
 export async function open(url, user, password) {
-  const context = await browser.newContext({ viewport: SIZES.wide, ignoreHTTPSErrors: true, permissions: ["clipboard-read"] });
+  const context = await browser.newContext({ viewport: SIZES.wide, timezoneId: TIME_ZONE, ignoreHTTPSErrors: true, permissions: ["clipboard-read"] });
   const page = await context.newPage();
   page.setDefaultTimeout(120_000);
   page.on("pageerror", (error) => complaints.push(error.message));

@@ -2,7 +2,7 @@
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdirSync } from "node:fs";
+import { mkdirSync, mkdtempSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -120,4 +120,23 @@ function loadOf(client, hotKey) {
     // Requests fail while a primary is down.
     [hotKey, hotKey, ...keys].forEach((key) => read(key).catch(() => {}));
   };
+}
+
+/** A single server with a password and a status page. Servers that run at the same time need different numbers. */
+export async function startServer(number, ...options) {
+  const [port, httpPort] = [FIRST_PORT + number, FIRST_PORT + number + NODES];
+  const dir = mkdtempSync(join(WORK_FOLDER, "server-"));
+  const words = ["--port", port, "--http-port", httpPort, "--dir", dir, "--requirepass", PASSWORD, "--workers", 1, ...options].map(String);
+  const client = new Redis({ port, host: "127.0.0.1", password: PASSWORD }).on("error", () => {});
+  const server = { client, address: `127.0.0.1:${port}`, url: `http://127.0.0.1:${httpPort}/` };
+  server.start = () => {
+    server.kill = start(LARDER, words);
+    return until("the server runs", () => client.dbsize().then(() => true));
+  };
+  server.stop = () => {
+    client.disconnect();
+    return server.kill();
+  };
+  await server.start();
+  return server;
 }

@@ -11,11 +11,12 @@ import { FIRST_PORT, LARDER, WORK_FOLDER, start, until } from "./cluster.js";
 
 /** A profile has fixed ports, so each run takes addresses of its own. */
 const addressOf = (number) => `127.${FIRST_PORT >> 8}.${FIRST_PORT & 255}.${number}`;
-const larder = (...words) => promisify(execFile)(LARDER, words);
+export const larder = (...words) => promisify(execFile)(LARDER, words);
 
-export async function startProfile() {
+/** Clusters that run at the same time need different numbers. */
+export async function startProfile(number = 0) {
   const folder = join(mkdtempSync(join(WORK_FOLDER, "profile-")), "prod");
-  const hosts = [1, 2, 3].map(addressOf);
+  const hosts = [1, 2, 3].map((node) => addressOf(3 * number + node));
   await larder("init", folder, ...hosts.map((host, at) => `${host}=zone-${"abc"[at]}`), "--bind-own-address");
   const nodes = hosts.map((host) => {
     const file = join(folder, "nodes", host, "larder.conf");
@@ -44,7 +45,7 @@ export async function startProfile() {
   const { stdout } = await larder("cluster", "status", "--profile", folder, "--json").catch((atRisk) => atRisk);
   const isPrimary = (node) => JSON.parse(stdout).nodes.some(({ address, role }) => address === node.address && role === "primary");
   const [primary, replicas] = [nodes.find(isPrimary), nodes.filter((node) => !isPrimary(node))];
-  return { primary, replicas, password, connect, repeat, stop };
+  return { folder, ca, nodes, primary, replicas, password, connect, repeat, stop };
 }
 
 /** Sessions, and cache reads of skewed popularity over so many products. A miss is followed by a write. */

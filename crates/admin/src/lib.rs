@@ -28,6 +28,7 @@ pub mod keys;
 mod memory;
 pub mod misses;
 mod module_types;
+pub mod observers;
 pub mod operation;
 pub mod plan;
 mod pool;

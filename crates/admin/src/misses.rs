@@ -55,7 +55,8 @@ pub struct Misses {
 impl Misses {
     /// Adds up the nodes' figures. `None` if they have recorded no miss.
     pub fn of<'i>(nodes: impl IntoIterator<Item = &'i Info>) -> Option<Misses> {
-        let (mut counts, mut silent_nodes, mut is_young) = ([0_u64; Cause::ALL.len()], 0, false);
+        let (mut counts, mut silent_nodes) = ([0_u64; Cause::ALL.len()], 0);
+        let (mut is_young, mut is_full) = (false, false);
         for info in nodes {
             let recent = Cause::ALL.map(|cause| {
                 info.part(&format!("misses_{}", cause.name()), "recent")?.parse().ok()
@@ -63,17 +64,19 @@ impl Misses {
             silent_nodes += usize::from(recent.contains(&None));
             let uptime = info.number("uptime_in_seconds").filter(|_| !info.is_replica());
             is_young |= uptime.is_some_and(|seconds| seconds < WARM_UP_SECONDS);
+            is_full |= info.traffic().evicts;
             for (sum, count) in counts.iter_mut().zip(recent) {
                 *sum = sum.saturating_add(count.unwrap_or(0));
             }
         }
         let shares = Shares::of(counts.map(|count| count as f64))?;
         let count = counts.into_iter().fold(0, u64::saturating_add);
-        Some(Misses { count, shares, silent_nodes, advice: advice(shares, count, is_young) })
+        let advice = advice(shares, count, is_young, is_full);
+        Some(Misses { count, shares, silent_nodes, advice })
     }
 }
 
-fn advice(shares: Shares, count: u64, is_young: bool) -> String {
+fn advice(shares: Shares, count: u64, is_young: bool, is_full: bool) -> String {
     let Shares { expired, evicted, deleted, not_seen, unknown } = shares;
     let part = |share: f64| format!("{:.0}% of the misses", share * 100.0);
     let curable = expired.max(evicted);
@@ -97,6 +100,8 @@ fn advice(shares: Shares, count: u64, is_young: bool) -> String {
         )
     } else if curable >= CURABLE_SHARE_MIN {
         format!("More memory would help most, because {} are of evicted keys.", part(evicted))
+    } else if deleted < not_seen && is_young && is_full {
+        format!("The cache is full and evicts keys, but so far {} are of new keys.", part(not_seen))
     } else if deleted < not_seen && is_young {
         format!(
             "The cache is still filling after its start, and {} are of new keys.",
@@ -150,6 +155,13 @@ mod tests {
             let advice = Misses::of([&node(counts, uptime)]).unwrap().advice;
             assert!(advice.starts_with(start), "{counts:?}: {advice}");
         }
+    }
+
+    #[test]
+    fn a_young_cache_that_evicts_is_not_filling() {
+        let lines = "misses_not_seen:recent=900\nuptime_in_seconds:60\nmaxmemory:100\nused_memory:99\nevicted_keys:1";
+        let advice = Misses::of([&Info::parse(lines)]).unwrap().advice;
+        assert!(advice.starts_with("The cache is full"), "{advice}");
     }
 
     #[test]

@@ -8,6 +8,8 @@ use larder_cluster::layout::Address;
 use larder_protocol::response::Value;
 use larder_remote::{Access, Cause, Connection, Error};
 
+use crate::observers;
+
 /// At most so many nodes are asked at the same time.
 const THREADS_MAX: usize = 32;
 /// The timeout for a node that is expected not to answer.
@@ -17,6 +19,8 @@ const SILENT_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct Pool {
     dialer: Dialer,
     connections: BTreeMap<Address, Connection>,
+    /// Each thread that asks a node calls it first.
+    thread_start: fn(),
     /// The nodes that answered the last survey. The next one starts from them if its seed is gone.
     pub(crate) members: Vec<Address>,
     /// Whether a survey sends CLUSTER GETSLOTMIGRATIONS.
@@ -62,6 +66,7 @@ impl Pool {
         Pool {
             dialer,
             connections: BTreeMap::new(),
+            thread_start: || (),
             members: Vec::new(),
             asks_for_migrations: true,
             expected_region: None,
@@ -114,6 +119,16 @@ impl Pool {
             self.dialer.name = name.map(str::to_owned);
             self.connections.clear();
         }
+    }
+
+    /// Names all connections as those of an observer, whose requests a node does not count as an application's.
+    pub fn observe(&mut self) {
+        self.set_name(Some(observers::TOOL));
+    }
+
+    /// Has each thread that asks a node call a function first.
+    pub fn on_thread_start(&mut self, start: fn()) {
+        self.thread_start = start;
     }
 
     /// Sets another way to reach the node at `address`.
@@ -181,7 +196,9 @@ impl Pool {
         let (dialer, ask) = (&self.dialer, &ask);
         std::thread::scope(|scope| {
             for part in jobs.chunks_mut(addresses.len().div_ceil(THREADS_MAX).max(1)) {
+                let start = self.thread_start;
                 scope.spawn(move || {
+                    start();
                     for (number, (address, connection, result)) in part {
                         let opened = dialer.reuse(address, connection.take());
                         *result = opened.and_then(|opened| ask(*number, connection.insert(opened)));
@@ -211,8 +228,13 @@ impl Dialer {
             }
             (result, _) => result?,
         };
-        if let Some(name) = &self.name {
-            connection.call(&["CLIENT", "SETNAME", name])?;
+        match self.name.as_deref() {
+            // An observer goes on without its name if the user may not set one.
+            Some(name) if observers::is_named(name.as_bytes()) => {
+                connection.pipeline(&[vec!["CLIENT", "SETNAME", name]])?;
+            }
+            Some(name) => drop(connection.call(&["CLIENT", "SETNAME", name])?),
+            None => {}
         }
         Ok(connection)
     }

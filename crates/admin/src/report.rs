@@ -47,6 +47,8 @@ struct NodeReport<'a> {
     product: Option<String>,
     keys: Option<u64>,
     used_memory: Option<u64>,
+    /// The part of that which counts towards `maxmemory`.
+    counted_memory: Option<u64>,
     maxmemory: Option<u64>,
     working_memory: BTreeMap<&'a str, u64>,
     storage: Option<Storage<'a>>,
@@ -113,6 +115,7 @@ fn node<'a>(survey: &'a Survey, node: &'a Node) -> NodeReport<'a> {
         product: info.map(Info::product),
         keys: info.map(Info::keys),
         used_memory: number("used_memory"),
+        counted_memory: info.map(Info::counted_memory),
         maxmemory: info.and_then(Info::memory_limit),
         working_memory: info.map(Info::working_memory).unwrap_or_default(),
         storage: info.and_then(Info::storage),

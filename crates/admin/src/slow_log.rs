@@ -2,10 +2,12 @@
 
 use larder_protocol::response::Value;
 
+use crate::observers;
 use crate::replies::items;
 
-/// The commands with which those tools watch a node. On a busy machine, they would crowd out the commands of applications.
-const MONITORING: [&str; 4] = ["info", "keystats", "latency", "slowlog"];
+/// The commands that an operator may send among those that are no [request](observers::is_request), and that can be slow.
+const OF_OPERATORS: [&str; 5] =
+    ["acl load", "acl setuser", "config rewrite", "config set", "cluster getkeysinslot"];
 
 /// One slow command.
 pub struct Entry<'r> {
@@ -25,7 +27,8 @@ pub struct Entry<'r> {
     pub last_s: i64,
 }
 
-/// The entries of a reply, the newest first, without the commands of monitoring tools.
+/// The entries of a reply, the newest first, without the commands of monitoring tools and of other nodes. On a busy machine,
+/// those would crowd out the commands of applications.
 pub fn entries(reply: &Value) -> impl Iterator<Item = Entry<'_>> {
     items(reply).iter().filter_map(|entry| {
         let [_, time, micros, words, client, client_name, rest @ ..] = items(entry) else {
@@ -36,8 +39,7 @@ pub fn entries(reply: &Value) -> impl Iterator<Item = Entry<'_>> {
             _ => (1, time),
         };
         let words: Vec<&[u8]> = items(words).iter().filter_map(Value::as_bytes).collect();
-        let name = words.first()?;
-        if MONITORING.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes())) {
+        if !is_listed(&words) || observers::is_named(client_name.as_bytes()?) {
             return None;
         }
         Some(Entry {
@@ -50,4 +52,12 @@ pub fn entries(reply: &Value) -> impl Iterator<Item = Entry<'_>> {
             last_s: last.as_integer()?,
         })
     })
+}
+
+fn is_listed(words: &[&[u8]]) -> bool {
+    let word = |at: usize| words.get(at).map(|it| String::from_utf8_lossy(it).to_lowercase());
+    let (name, subcommand) = (word(0).unwrap_or_default(), word(1).unwrap_or_default());
+    // PING is slow only if its thread was interrupted, and replicas send it.
+    observers::is_request(&name) && name != "ping"
+        || OF_OPERATORS.contains(&format!("{name} {subcommand}").as_str())
 }

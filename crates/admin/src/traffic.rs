@@ -5,6 +5,7 @@ use larder_base::Slot;
 use larder_cluster::layout::{HotSlot, Reads, Traffic};
 use larder_protocol::response::Value;
 
+use crate::keys::{printable, readable};
 use crate::{Info, Pool, Survey, replies};
 
 /// A hit ratio counts from so many reads a second on.
@@ -74,7 +75,7 @@ fn cause(
         });
     match keys.find(|(key, _)| Slot::of_key(key).get() == hot.slot) {
         Some((key, rate)) if 2.0 * rate >= hot.per_second as f64 => {
-            Some(format!("the key \"{}\"", key.escape_ascii()))
+            Some(format!("the key \"{}\"", readable(&printable(key))))
         }
         Some((key, _)) => tag(key),
         None => replies::items(&listed()?).iter().find_map(|key| tag(key.as_bytes()?)),
@@ -85,5 +86,5 @@ fn tag(key: &[u8]) -> Option<String> {
     let rest = key.get(key.iter().position(|byte| *byte == b'{')? + 1..)?;
     let tag =
         rest.get(..rest.iter().position(|byte| *byte == b'}')?).filter(|it| !it.is_empty())?;
-    Some(format!("the hash tag {{{}}}", tag.escape_ascii()))
+    Some(format!("the hash tag {{{}}}", readable(&printable(tag))))
 }

@@ -4,6 +4,7 @@
 //! Only the records of the present primary can prove that a removal was the last one. Any other removal is a true event, after which
 //! the key may have been written and removed again.
 
+mod inquiry;
 mod replies;
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,7 @@ use larder_base::sort::CompactSort;
 use larder_remote::Error;
 use serde::Serialize;
 
+pub use self::inquiry::{Finding, Question, ask};
 use self::replies::{Report, Role};
 use crate::{Address, Pool};
 
@@ -59,6 +61,10 @@ pub struct Removal {
 /// All that the nodes know about a key.
 #[derive(Clone, Debug, Serialize)]
 pub struct Explanation {
+    /// The key's name, in printable form.
+    pub key: String,
+    /// Its database.
+    pub db: u8,
     /// Whether the key is there.
     pub state: State,
     /// The TTL of a key that is there and has one.
@@ -96,39 +102,6 @@ pub fn nodes(pool: &mut Pool, seed: &Address) -> Result<Vec<Address>, Error> {
     }
 }
 
-/// Asks these nodes about a key.
-///
-/// # Errors
-/// No node has answered, and one has refused the question itself, as for a lack of rights.
-pub fn explain(
-    pool: &mut Pool,
-    nodes: &[Address],
-    db: u8,
-    key: &[u8],
-) -> Result<Explanation, Error> {
-    let number = db.to_string();
-    let answers = pool.each_numbered(nodes, |at, connection| {
-        let reply = connection.call(&[b"KEYHISTORY", number.as_bytes(), key])?;
-        let node = nodes.get(at).unwrap_or(connection.address()).to_string();
-        Report::read(&reply, node).ok_or_else(|| replies::unexpected(connection))
-    });
-    let (mut reports, mut failures) = (Vec::new(), Vec::new());
-    for answer in answers {
-        match answer {
-            Ok(report) => reports.push(report),
-            Err(error) => failures.push(error),
-        }
-    }
-    let is_refusal = |error: &Error| {
-        let is_wrong = error.has_code("ERR") && !replies::lacks_command(error);
-        is_wrong || error.has_code("NOPERM") || error.is_login()
-    };
-    match failures.iter().position(is_refusal).filter(|_| reports.is_empty()) {
-        Some(at) => Err(failures.swap_remove(at)),
-        None => Ok(join(&reports, &failures)),
-    }
-}
-
 fn join(reports: &[Report], failures: &[Error]) -> Explanation {
     // A primary that was replaced a moment ago may not know that yet.
     let owner = reports.iter().filter(|it| it.role == Role::Owner).max_by_key(|it| it.since_ms);
@@ -161,6 +134,8 @@ fn join(reports: &[Report], failures: &[Error]) -> Explanation {
     possible_causes.truncate(POSSIBLE_CAUSES_MAX);
     let is_complete = own.is_some() && witness.is_some_and(|owner| owner.is_last);
     let mut explanation = Explanation {
+        key: String::new(),
+        db: 0,
         state,
         ttl_ms: stored.map(|it| it.ttl_ms).filter(|ttl| *ttl >= 0),
         removal: removal.cloned(),

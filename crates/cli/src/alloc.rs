@@ -31,6 +31,12 @@ static USED: [Counter; COUNTERS] =
         COUNTERS];
 static THREADS: AtomicUsize = AtomicUsize::new(0);
 
+/// The bytes of the threads that have called [`observe`]. They are in none of the counters above.
+static OBSERVED: Counter =
+    Counter { bytes: AtomicIsize::new(0), before_work: AtomicIsize::new(IDLE) };
+/// Such a thread has this in place of its counter's position.
+const OBSERVER: usize = usize::MAX - 1;
+
 thread_local! {
     static MINE: Cell<usize> = const { Cell::new(usize::MAX) };
     /// The last sum of [`estimate`], and the thread's own part of it.
@@ -44,7 +50,7 @@ const ESTIMATE_USES: u32 = 128;
 /// or when the thread's own memory has changed by so many bytes.
 const ESTIMATE_DRIFT: usize = 16 << 10;
 
-/// Bytes allocated now, at size classes, and those of the heap of keys and values.
+/// Bytes allocated now, at size classes, and those of the heap of keys and values. It leaves out [`observed`].
 pub fn used_memory() -> usize {
     // The caller may be checking an estimate that has become wrong.
     USES_LEFT.set(0);
@@ -114,6 +120,26 @@ pub fn own_in_progress() -> usize {
 fn growth_in_work(counter: &Counter) -> usize {
     let before = counter.before_work.load(Ordering::Relaxed);
     usize::try_from(counter.bytes.load(Ordering::Relaxed).saturating_sub(before)).unwrap_or(0)
+}
+
+/// From now on, the calling thread's allocations count in [`observed`] and not in [`used_memory`].
+pub fn observe() {
+    if MINE.get() == usize::MAX {
+        MINE.with(take_counter);
+    }
+    MINE.set(OBSERVER);
+}
+
+/// The bytes that observing threads hold, which are at most `bound`. Their sum drifts, because some memory is freed by another
+/// thread than allocated it. So what lies outside the bounds is returned to [`used_memory`].
+pub fn observed(bound: usize) -> usize {
+    let bytes = OBSERVED.bytes.load(Ordering::Relaxed);
+    let held = bytes.clamp(0, isize::try_from(bound).unwrap_or(isize::MAX));
+    let (order, [everybodys, ..]) = (Ordering::Relaxed, &USED);
+    if held != bytes && OBSERVED.bytes.compare_exchange(bytes, held, order, order).is_ok() {
+        everybodys.bytes.fetch_add(bytes - held, order);
+    }
+    held.unsigned_abs()
 }
 
 /// What jemalloc and the heap say of the memory that they hold. Costs microseconds: for INFO, not for commands.
@@ -200,6 +226,7 @@ fn count(bytes: isize) {
         Some(Counter { bytes: own, .. }) => {
             own.store(own.load(Ordering::Relaxed).wrapping_add(bytes), Ordering::Relaxed);
         }
+        None if mine == Ok(OBSERVER) => _ = OBSERVED.bytes.fetch_add(bytes, Ordering::Relaxed),
         None => {
             for Counter { bytes: everybodys, .. } in first {
                 everybodys.fetch_add(bytes, Ordering::Relaxed);

@@ -68,6 +68,7 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
 
 fn take(arguments: &Arguments) -> Result<Census, String> {
     let mut pool = console::pool(arguments.login.access()?);
+    pool.observe();
     let extent = match arguments.sample {
         _ if arguments.all => Extent::All,
         Some(size) => Extent::Sample(size),
@@ -159,7 +160,7 @@ fn table(census: &Census) -> Vec<String> {
     ];
     let name = |row: &Row| match row.prefix.as_str() {
         "" => "(empty name)".to_owned(),
-        prefix => format!("{}{prefix}", "  ".repeat(row.depth)),
+        prefix => format!("{}{}", "  ".repeat(row.depth), larder_admin::keys::readable(prefix)),
     };
     let names: Vec<String> = ["PREFIX".into()].into_iter().chain(rows.iter().map(name)).collect();
     let width = names.iter().map(|it| it.width()).max().unwrap_or(0).min(PREFIX_WIDTH_MAX);

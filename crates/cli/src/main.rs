@@ -169,6 +169,8 @@ fn memory_probe() -> MemoryProbe {
         set_working: alloc::set_working,
         in_progress: alloc::in_progress,
         own_in_progress: alloc::own_in_progress,
+        observe: alloc::observe,
+        observed: alloc::observed,
         allocator: "jemalloc-5.3.1",
         figures: alloc::figures,
         report: alloc::report,

@@ -51,6 +51,7 @@ pub struct Arguments {
 pub fn run(Arguments { address, login }: &Arguments) -> Result<(), String> {
     let timeout = if Terminal::is_present() { TIMEOUT } else { PLAIN_TIMEOUT };
     let mut pool = Pool::new(login.access()?, timeout);
+    pool.observe();
     pool.expected_region = crate::geo::expected::expected_region(login)?;
     let candidates: Vec<Address> = match address {
         Some(address) => vec![address.clone()],

@@ -2,7 +2,8 @@
 
 use std::ffi::OsString;
 
-use larder_admin::why::{self, Explanation};
+use larder_admin::keys::readings;
+use larder_admin::why::{self, Finding, Question};
 use larder_admin::{Address, Error, Pool};
 
 use crate::cluster::console::say;
@@ -20,9 +21,9 @@ pub struct Arguments {
     /// The server, or any node of a cluster, as HOST:PORT or a redis:// URL; a running larder up replaces the default
     #[arg(default_value = "127.0.0.1:6379")]
     address: Address,
-    /// The key's database
-    #[arg(short = 'n', long, value_name = "NUMBER", default_value_t = 0)]
-    db: u8,
+    /// The key's database [default: all that the user may read]
+    #[arg(short = 'n', long, value_name = "NUMBER")]
+    db: Option<u8>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -32,23 +33,24 @@ pub struct Arguments {
 
 /// Asks and prints.
 pub fn run(arguments: &Arguments) -> Result<(), String> {
-    let explanation = ask(arguments).inspect_err(|reason| {
+    let finding = ask(arguments).inspect_err(|reason| {
         if arguments.json {
             say(&format!("{:#}", serde_json::json!({ "error": reason })));
         }
     })?;
     say(&match arguments.json {
-        true => format!("{:#}", serde_json::json!(explanation)),
-        false => explanation.sentences.join("\n"),
+        true => format!("{:#}", serde_json::json!(finding)),
+        false => finding.lines.join("\n"),
     });
     Ok(())
 }
 
-fn ask(arguments: &Arguments) -> Result<Explanation, String> {
+fn ask(arguments: &Arguments) -> Result<Finding, String> {
     let mut pool = Pool::new(arguments.login.access()?, why::NODE_TIME);
     let nodes = why::nodes(&mut pool, &arguments.address);
-    let key = arguments.name.as_encoded_bytes();
-    let found = nodes.and_then(|nodes| why::explain(&mut pool, &nodes, arguments.db, key));
+    let names = &readings(arguments.name.as_encoded_bytes());
+    let databases: &Vec<u8> = &arguments.db.map_or_else(|| (0..=u8::MAX).collect(), |db| vec![db]);
+    let found = nodes.and_then(|nodes| why::ask(&mut pool, &nodes, &Question { names, databases }));
     found.map_err(|error: Error| {
         let hint = match error.has_code("NOPERM") {
             true => {

@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
+pub use larder_admin::observers::is_request;
+
 /// The time between two samples.
 pub const STEP_MS: u64 = 2000;
 /// The age at which a sample is dropped.
@@ -14,18 +16,6 @@ pub const BYTES_MAX: usize = 900_000;
 pub const RECENT_MS: u64 = 20_000;
 /// Begins each line.
 pub const LINE: &str = "at_";
-
-/// Commands of monitoring tools and of replication links.
-const UNCOUNTED: &[&str] = &[
-    "acl", "auth", "cluster", "config", "info", "keystats", "latency", "psync", "replconf",
-    "settings", "slowlog",
-];
-
-/// Whether a command, named like `get` or `config|get`, counts as a request of an application.
-#[must_use]
-pub fn is_request(command: &str) -> bool {
-    !UNCOUNTED.contains(&command.split('|').next().unwrap_or_default())
-}
 
 /// What a node did between two moments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -187,6 +177,12 @@ impl History {
         for sample in whole.map(str::trim_end).chain(own.lines()).filter_map(Sample::parse) {
             self.add(&sample);
         }
+    }
+
+    /// About the bytes that it takes.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        self.bytes + self.lines.capacity() * size_of::<(u64, Box<str>)>()
     }
 
     /// All lines, each ended as in INFO.

@@ -7,5 +7,4 @@ pub mod lines;
 pub mod masks;
 pub mod timeline;
 
-/// The name of the connections with which the status page asks the nodes.
-pub const CLIENT_NAME: &str = "larder-status-page";
+pub use larder_admin::observers;

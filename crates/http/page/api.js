@@ -20,6 +20,15 @@ export function keepLogin(authorization) {
   sessionStorage.setItem(STORED_AS, authorization);
 }
 
+/** Whether the page has a login of its own, which it can forget. */
+export function hasLogin() {
+  return sessionStorage.getItem(STORED_AS) !== null;
+}
+
+export function forgetLogin() {
+  sessionStorage.removeItem(STORED_AS);
+}
+
 /**
  * The JSON document at a path. A failure is thrown with a sentence for the viewer.
  * @param {string} path

@@ -93,11 +93,20 @@ export function some(names, total = names.length) {
 }
 
 /**
- * A key's name in which a backslash is doubled only if it would begin an escape. The node reads both forms alike.
+ * A name or a prefix as it is shown and copied. Its backslashes stay doubled only if it has other escapes. The search and `larder why`
+ * read both forms.
  * @param {string} name
  */
 export function keyName(name) {
-  return name.replace(/\\(.)/g, (pair, second, at) => (second === "\\" && !/[\\nrt0xu]/.test(name[at + 2] ?? "") ? second : pair));
+  return name.replace(/\\[\\*]/g, "").includes("\\") ? name : name.replaceAll("\\\\", "\\");
+}
+
+/**
+ * Replaces the times in a node's sentence by local ones.
+ * @param {string} sentence
+ */
+export function withLocalTimes(sentence) {
+  return sentence.replace(/(\d{4}-\d\d-\d\d) (\d\d:\d\d:\d\d) UTC/g, (_, day, clock) => time(Date.parse(`${day}T${clock}Z`)));
 }
 
 /** @type {Record<string, string | undefined>} */

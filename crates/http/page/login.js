@@ -1,6 +1,6 @@
 // The form for logging in. Unlike the browser's own dialog, it can say why a login failed, and opens again for another user.
 
-import { ask, authorizationOf, keepLogin, reasonOf } from "./api.js";
+import { ask, authorizationOf, forgetLogin, hasLogin, keepLogin, reasonOf } from "./api.js";
 import { byId, html, update } from "./dom.js";
 
 const form = /** @type {HTMLFormElement} */ (byId("login"));
@@ -22,8 +22,15 @@ export function askForLogin(reason, isRequired) {
   field("user").focus();
 }
 
-/** @param {() => void} onLogin Is called once the node has accepted a login. */
-export function listenForLogins(onLogin) {
+/** @param {() => void} onChange Is called once the node has accepted a login, and after a logout. */
+export function listenForLogins(onChange) {
+  byId("logout").hidden = !hasLogin();
+  byId("logout").addEventListener("click", () => {
+    forgetLogin();
+    // The address may name a key.
+    history.replaceState(null, "", location.pathname);
+    onChange();
+  });
   document.addEventListener("click", ({ target }) => {
     if (target instanceof Element && target.closest("[data-login]")) askForLogin("", false);
   });
@@ -39,6 +46,6 @@ export function listenForLogins(onLogin) {
       return;
     }
     keepLogin(authorization);
-    onLogin();
+    onChange();
   });
 }

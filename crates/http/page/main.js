@@ -27,6 +27,7 @@ import { verdict } from "./panels/verdict.js";
 import { zones } from "./panels/zones.js";
 import { isBrowsing } from "./place.js";
 import { shardsOf } from "./shards.js";
+import { holdWhilePointedAt, keepingFocus } from "./steady.js";
 
 /** @import { Panel, Status, View } from "./types" */
 
@@ -57,15 +58,13 @@ function mount(panel) {
   const attributes = { id: panel.id, class: className, "aria-labelledby": title.id, hidden: "" };
   byId("panels").append(html("section", attributes, title, body));
   const section = byId(panel.id);
+  const isHeld = holdWhilePointedAt(section);
   const draw = () => {
-    const content = view && isBrowsing() === (panel === browser) && panel.render(view);
-    const focused = body.contains(document.activeElement) && document.activeElement?.getAttribute("href");
+    const isShown = isBrowsing() === (panel === browser);
+    if (isShown && panel !== browser && isHeld()) return;
+    const content = view && isShown && panel.render(view);
     section.hidden = !content;
-    update(body, content);
-    // Rows change places, and the focus follows its link.
-    if (focused && document.activeElement?.getAttribute("href") !== focused) {
-      ([...body.querySelectorAll("a")].find((link) => link.getAttribute("href") === focused) ?? title).focus({ preventScroll: true });
-    }
+    keepingFocus(body, title, () => update(body, content));
   };
   panel.listen?.(section, draw);
   return draw;

@@ -47,5 +47,5 @@ export function keyLink(name, db) {
  * @param {PrefixRow} row
  */
 export function prefixLink({ prefix, beside, db }) {
-  return html("a", { href: addressOf({ db, prefix, beside: beside?.join("\n") }) }, html("code", { class: "name" }, prefix || "(empty name)"));
+  return html("a", { href: addressOf({ db, prefix, beside: beside?.join("\n") }) }, nameOfKey(prefix));
 }

@@ -31,6 +31,21 @@ export function noteOnMissing({ survey, details }, what, part, verb = "are") {
 }
 
 /**
+ * The remark for a list that the nodes keep only in memory, if some have restarted.
+ * @param {Status} status
+ * @param {string} what The subject of its sentence, in the plural.
+ * @param {number} reachSeconds An earlier restart has lost nothing that the list would show.
+ */
+export function noteOnRestarts({ survey, details, events, time_ms: now }, what, reachSeconds = Infinity) {
+  const restarted = new Set(events.filter(({ kind }) => kind === "crash" || kind === "stop").flatMap((event) => event.nodes));
+  const names = survey.nodes.flatMap(({ id, address }) => {
+    const uptime = details[id]?.uptime_s ?? Infinity;
+    return restarted.has(address) && uptime < reachSeconds ? [`${address} at ${format.time(now - uptime * 1000)}`] : [];
+  });
+  return names.length > 0 && note(`Incomplete: the ${what} from before the restart of ${format.some(names)} are lost.`);
+}
+
+/**
  * The shards in the order of their slots. A last one without slots has the remaining nodes, if there are any.
  * @param {Survey} survey
  * @returns {Shard[]}

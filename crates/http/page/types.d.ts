@@ -15,6 +15,7 @@ export interface ClusterNode {
   product: string | null;
   keys: number | null;
   used_memory: number | null;
+  counted_memory: number | null;
   working_memory: Record<string, number>;
   maxmemory: number | null;
   storage: StorageTier | null;
@@ -118,6 +119,7 @@ export interface BusyClient {
 
 export interface Details {
   run_id: string;
+  uptime_s: number | null;
   clients: number | null;
   requests: number | null;
   http_port: number | null;
@@ -164,7 +166,14 @@ export interface FoundKeys {
   cursor: string | null;
 }
 
-export type Cell = string | { text: string; is_escaped: boolean; is_cut: boolean };
+export type Text = string | { text: string; is_escaped: boolean; is_cut: boolean };
+export type Cell = Text | { omitted_bytes: number };
+
+/** The document at /api/why (src/keys/why.rs). */
+export interface Finding {
+  key: string;
+  lines: string[];
+}
 
 /** The document at /api/key (src/keys/value.rs). */
 export interface KeyValue {
@@ -172,10 +181,12 @@ export interface KeyValue {
   ttl_ms: number | null;
   bytes: number | null;
   length: number | null;
-  text: Cell | null;
+  text: Text | null;
   entry: { stored_ms: number; fresh_until_ms: number; version: string; tags: string[]; absence: string | null } | null;
   columns: string[];
   rows: Cell[][];
+  count: number | null;
+  order: string | null;
   field_ttls_ms: (number | null)[];
   is_partial: boolean;
   next: string | null;

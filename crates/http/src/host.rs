@@ -68,6 +68,15 @@ pub trait Host: Send + Sync + 'static {
     /// Whether a primary sends this command to its replicas. A subcommand is named like `xgroup|create`.
     fn is_replicated(&self, command: &str) -> bool;
 
+    /// The number of databases.
+    fn databases(&self) -> usize;
+
+    /// The function that each thread of this port calls first, so that no key is evicted for its memory.
+    fn thread_start(&self) -> fn();
+
+    /// States the most memory that those threads hold from now on.
+    fn bound_memory(&self, bytes: usize);
+
     /// Writes a warning to the log.
     fn warn(&self, text: &str);
 }

@@ -2,6 +2,7 @@
 //! commands to the client ports as the viewer, so the viewer's permissions and limits apply as they do to any client.
 
 mod cell;
+mod hash;
 mod link;
 mod search;
 mod value;
@@ -11,7 +12,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use larder_admin::keys::printable;
+use larder_admin::keys::{name_of, printable, readings};
 use larder_admin::replies::{items, text};
 use larder_admin::{Access, Address, Value};
 use larder_base::Slot;
@@ -51,6 +52,18 @@ pub enum Problem {
     Permission(String),
     /// A node cannot be asked.
     Node(String),
+    /// A node's reply is too large for the page.
+    TooLarge(String),
+}
+
+impl Problem {
+    fn into_sentence(self) -> String {
+        let (Problem::Request(it)
+        | Problem::Permission(it)
+        | Problem::Node(it)
+        | Problem::TooLarge(it)) = self;
+        it
+    }
 }
 
 /// One request of the key browser.
@@ -102,9 +115,15 @@ impl<'r> Browser<'r> {
                 "Keys are read over the nodes' client ports, but {reason}."
             ))
         })?;
-        let db = query::parameter(query, "db").map_or(Ok(0), |db| db.parse());
+        let db = query::parameter(query, "db").map_or(Ok(0), |db| db.parse::<u8>());
         let db =
             db.map_err(|_| Problem::Request("The database is a number from 0 to 255.".into()))?;
+        if usize::from(db) >= host.databases() {
+            let last = host.databases().saturating_sub(1);
+            return Err(Problem::Request(format!(
+                "There is no database {db}. The last one is {last}."
+            )));
+        }
         Ok(Browser { host, viewer: &*admitted.viewer, query, own, access, db })
     }
 
@@ -131,7 +150,9 @@ impl<'r> Browser<'r> {
                     found.cursor = Some(format!("{slot}-{cursor}"));
                     break;
                 }
-                Err(Problem::Node(reason)) => found.missing.push(reason),
+                Err(Problem::Node(reason) | Problem::TooLarge(reason)) => {
+                    found.missing.push(reason)
+                }
                 // A user who may not list keys can still open one by its name.
                 Err(_) if !found.keys.is_empty() => break,
                 Err(problem) => return Err(problem),
@@ -179,8 +200,7 @@ impl<'r> Browser<'r> {
 
     /// The key `name`, with a part of its value.
     pub fn key(&self) -> Result<String, Problem> {
-        let name = query::parameter(self.query, "name");
-        let mut name = query::name_of(&name.ok_or_else(|| Problem::Request("Name a key.".into()))?);
+        let mut name = self.name()?;
         if let Some(locator) = query::parameter(self.query, "locator") {
             name = self.whole_name(&name, &locator)?;
         }
@@ -192,8 +212,14 @@ impl<'r> Browser<'r> {
         let part = Part {
             from: query::parameter(self.query, "from"),
             is_full: query::parameter(self.query, "full").is_some(),
+            fields: query::parameter(self.query, "field").map(|text| readings(text.as_bytes())),
         };
         to_json(&value::read(&mut self.link(self.own.clone(), KEY_TIME), &name, &part)?)
+    }
+
+    fn name(&self) -> Result<Vec<u8>, Problem> {
+        let name = query::parameter(self.query, "name");
+        Ok(name_of(&name.ok_or_else(|| Problem::Request("Name a key.".into()))?))
     }
 
     /// Finds a name again that was cut short, by repeating the scan from where it met the name.

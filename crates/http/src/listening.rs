@@ -39,13 +39,18 @@ const TLS_HANDSHAKE: u8 = 0x16;
 pub fn start(host: Arc<dyn Host>) -> Result<(), String> {
     let failed = |error: io::Error| format!("Cannot start the HTTP port: {error}");
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_io().enable_time().thread_name("http-read").build();
+    let thread_start = host.thread_start();
+    runtime.thread_name("http-read").on_thread_start(thread_start);
+    let runtime = runtime.enable_io().enable_time().build();
     let runtime = runtime.map_err(failed)?;
     let listeners = {
         let _context = runtime.enter();
         Listeners::open(&*host)?
     };
-    let run = move || runtime.block_on(serve(Arc::new(Site::new(host)), listeners));
+    let run = move || {
+        thread_start();
+        runtime.block_on(serve(Arc::new(Site::new(host)), listeners));
+    };
     std::thread::Builder::new().name("http".to_owned()).spawn(run).map(drop).map_err(failed)
 }
 
@@ -57,6 +62,7 @@ async fn serve(site: Arc<Site>, mut listeners: Listeners) {
         site.tick(
             std::mem::replace(&mut ticked, Instant::now()).elapsed().saturating_sub(TICK / 2),
         );
+        site.bound_memory(connections.open());
         let next_tick = Instant::now() + TICK;
         while Instant::now() < next_tick
             && let Ok(accepted) = timeout_at(next_tick, listeners.accept()).await
@@ -133,6 +139,10 @@ impl Listeners {
 pub(crate) struct Connections(VecDeque<(AbortHandle, Arc<AtomicBool>)>);
 
 impl Connections {
+    fn open(&self) -> usize {
+        self.0.iter().filter(|(task, _)| !task.is_finished()).count()
+    }
+
     pub(crate) fn add(
         &mut self,
         is_used: Arc<AtomicBool>,

@@ -20,6 +20,8 @@ use crate::status::{self, Pools};
 use crate::{metrics, page};
 
 type Response = hyper::Response<Full<Bytes>>;
+/// The type and the text of a document, or a status with its reason.
+type Answer = Result<(&'static str, String), (StatusCode, String)>;
 
 const JSON: &str = "application/json";
 
@@ -28,6 +30,10 @@ const FROM_PAGE: &str = "x-requested-with";
 
 /// Requests of one kind that read the server at the same time. The others wait.
 const READERS_MAX: usize = 2;
+
+/// Between two requests, the port holds at most so much memory, and so much more for each connection.
+const IDLE_BYTES_MAX: usize = 256 << 10;
+const CONNECTION_BYTES_MAX: usize = 96 << 10;
 
 /// Headers of every response. The page may load its own files and nothing else, and no string can become markup.
 const HEADERS: [(&str, &str); 5] = [
@@ -52,6 +58,20 @@ pub struct Site {
     browsers: Arc<Semaphore>,
     surveys: Arc<Semaphore>,
     pools: Arc<Pools>,
+    /// Each request that reads the server has a clone until its response is sent.
+    requests: Arc<()>,
+}
+
+/// The body of a response, which keeps its request counted.
+struct Unsent {
+    bytes: Bytes,
+    _request: Arc<()>,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 impl Site {
@@ -60,12 +80,13 @@ impl Site {
         let [scrapes, browsers, surveys] =
             [READERS_MAX; 3].map(|count| Arc::new(Semaphore::new(count)));
         Site {
-            host,
+            host: Arc::clone(&host),
             is_loopback_only: AtomicBool::new(false),
             scrapes,
             browsers,
             surveys,
-            pools: Arc::default(),
+            pools: Arc::new(Pools::new(host.thread_start())),
+            requests: Arc::default(),
         }
     }
 
@@ -82,6 +103,34 @@ impl Site {
             timeline.observe(topology.clone(), &silence, now_ms);
         });
         self.pools.expire();
+    }
+
+    /// Tells the server how much memory the port can hold, which is little unless somebody is looking.
+    pub fn bound_memory(&self, connections: usize) {
+        if Arc::strong_count(&self.requests) == 1 && self.pools.is_empty() {
+            self.host.bound_memory(IDLE_BYTES_MAX + connections * CONNECTION_BYTES_MAX);
+        }
+    }
+
+    /// Runs work that may block on a helper thread, so that probes are answered meanwhile.
+    async fn read(
+        &self,
+        readers: &Arc<Semaphore>,
+        work: impl FnOnce() -> Answer + Send + 'static,
+    ) -> Response {
+        // The thread holds the permit, because the work goes on when the client disconnects.
+        let permit = Arc::clone(readers).acquire_owned().await;
+        let request = Arc::clone(&self.requests);
+        self.host.bound_memory(usize::MAX);
+        let work = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            work().map(|(content_type, body)| {
+                let body = Bytes::from_owner(Unsent { bytes: body.into(), _request: request });
+                respond(StatusCode::OK, content_type, body)
+            })
+        });
+        let answer = work.await.unwrap_or_else(|_| Err(failure()));
+        answer.unwrap_or_else(|(status, reason)| text(status, &reason))
     }
 
     /// Answers a request. Its body is never read.
@@ -144,7 +193,7 @@ impl Site {
                     samples.extend(layout.iter().flat_map(metrics::of_layout));
                     found(metrics::CONTENT_TYPE, metrics::encode(samples).ok())
                 };
-                read(&self.scrapes, scrape).await
+                self.read(&self.scrapes, scrape).await
             }
             "/api/status" | "/api/history" => {
                 let (pools, local) = (Arc::clone(&self.pools), origin.local.ip());
@@ -159,7 +208,7 @@ impl Site {
                     };
                     found(JSON, body)
                 };
-                read(&self.surveys, survey).await
+                self.read(&self.surveys, survey).await
             }
             "/api/keys" | "/api/key" | "/api/why" => self.browse(origin, request, admitted).await?,
             // A browser asks for a password only after a 401, which an open default user never gets on other paths.
@@ -202,12 +251,14 @@ impl Site {
             });
             match answer {
                 Ok(body) => found(JSON, Some(body)),
-                Err(Problem::Request(reason)) => text(StatusCode::BAD_REQUEST, &reason),
-                Err(Problem::Permission(reason)) => text(StatusCode::FORBIDDEN, &reason),
-                Err(Problem::Node(reason)) => text(StatusCode::BAD_GATEWAY, &reason),
+                Err(Problem::Request(reason)) => Err((StatusCode::BAD_REQUEST, reason)),
+                Err(Problem::Permission(reason)) => Err((StatusCode::FORBIDDEN, reason)),
+                Err(Problem::Node(reason) | Problem::TooLarge(reason)) => {
+                    Err((StatusCode::BAD_GATEWAY, reason))
+                }
             }
         };
-        Ok(read(&self.browsers, browse).await)
+        Ok(self.read(&self.browsers, browse).await)
     }
 }
 
@@ -222,25 +273,12 @@ fn unix_time_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Runs work that may block on a helper thread, so that probes are answered meanwhile.
-async fn read(
-    readers: &Arc<Semaphore>,
-    work: impl FnOnce() -> Response + Send + 'static,
-) -> Response {
-    // The thread holds the permit, because the work goes on when the client disconnects.
-    let permit = Arc::clone(readers).acquire_owned().await;
-    let work = tokio::task::spawn_blocking(move || {
-        let _permit = permit;
-        work()
-    });
-    work.await.unwrap_or_else(|_| found(JSON, None))
+fn found(content_type: &'static str, body: Option<String>) -> Answer {
+    body.map(|body| (content_type, body)).ok_or_else(failure)
 }
 
-fn found(content_type: &'static str, body: Option<String>) -> Response {
-    match body {
-        Some(body) => respond(StatusCode::OK, content_type, body.into()),
-        None => text(StatusCode::INTERNAL_SERVER_ERROR, "Reading the server failed."),
-    }
+fn failure() -> (StatusCode, String) {
+    (StatusCode::INTERNAL_SERVER_ERROR, "Reading the server failed.".to_owned())
 }
 
 fn redirect_to_tls(request: &Parts) -> Result<Response, Refusal> {

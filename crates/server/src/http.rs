@@ -163,6 +163,18 @@ impl Host for HttpHost {
             })
     }
 
+    fn databases(&self) -> usize {
+        self.0.node.engine.keyspace.databases()
+    }
+
+    fn thread_start(&self) -> fn() {
+        self.0.node.memory.observe
+    }
+
+    fn bound_memory(&self, bytes: usize) {
+        self.0.node.ledger.observers.port_bound.store(bytes, Ordering::Relaxed);
+    }
+
     fn warn(&self, text: &str) {
         warning(text);
     }

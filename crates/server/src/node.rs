@@ -354,7 +354,13 @@ impl Node {
     #[inline]
     pub fn uncounted(&self) -> usize {
         let for_copies = self.engine.journal.surplus() + self.engine.changed.memory();
-        for_copies + self.snapshot_bytes() + self.ledger.uncounted()
+        let samples = self.ledger.observers.samples.load(Ordering::Relaxed);
+        for_copies + self.snapshot_bytes() + samples + self.ledger.uncounted()
+    }
+
+    /// The bytes of the threads that serve observers. Neither `memory.used` nor [`Node::uncounted`] includes them.
+    pub fn observed(&self) -> usize {
+        (self.memory.observed)(self.ledger.observers.bound())
     }
 
     /// The old values that only snapshots still hold, and the buffers that they are written to.

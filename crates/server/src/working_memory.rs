@@ -14,6 +14,7 @@
 pub mod backlog;
 pub mod charge;
 pub mod gathering;
+pub mod observers;
 pub mod shared;
 #[cfg(test)]
 mod tests;
@@ -39,6 +40,10 @@ const FRAGMENTATION_PART: usize = 8;
 const BUDGET_BYTES_MIN: usize = 32 * MIB;
 /// Derived limits are rounded to this, so that they are seldom written while all workers read them.
 const STEP_BYTES: usize = 256 * KIB;
+/// A cache rests once nobody has written for so long.
+const REST_MS: i64 = 1000;
+/// A resting cache has so much room for what no account sees, such as the statistics of a command that runs for the first time.
+const REST_ROOM_BYTES: usize = 256 * KIB;
 
 /// A kind of working memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +72,8 @@ pub enum Account {
     Storage,
     /// The records of removed keys and of misses.
     KeyHistory,
+    /// The status page, the metrics and the samples behind them.
+    Observers,
     /// The list of changed keys for replicas.
     ChangedKeys,
     /// Writes that replicas or the AOF have yet to take.
@@ -85,7 +92,10 @@ impl Account {
 
     /// Whether eviction asks the holder for the exact figure, and never counts any of it.
     fn is_asked_directly(self) -> bool {
-        matches!(self, Account::ChangedKeys | Account::Journal | Account::Snapshots)
+        matches!(
+            self,
+            Account::Observers | Account::ChangedKeys | Account::Journal | Account::Snapshots
+        )
     }
 }
 
@@ -120,6 +130,10 @@ pub struct Ledger {
     journal_room: AtomicUsize,
     /// So much of `charged` counts against `maxmemory`.
     taken_from_data: AtomicUsize,
+    /// That figure while clients write.
+    taken_max: AtomicUsize,
+    /// About when a client has last written.
+    written_at: AtomicI64,
     /// See [`Unreturned::above_maxmemory`].
     unreturned: AtomicUsize,
     /// See [`Unreturned::above_accounts`].
@@ -143,6 +157,8 @@ pub struct Ledger {
     cleared_at: AtomicI64,
     reviewed_at: AtomicI64,
     shared: shared::Registry,
+    /// What the status page and other observers hold.
+    pub observers: observers::Observers,
     /// Times that a client had to wait for memory.
     pub waits: AtomicU64,
 }
@@ -157,6 +173,8 @@ impl Default for Ledger {
             room: AtomicUsize::new(usize::MAX),
             journal_room: AtomicUsize::new(usize::MAX),
             taken_from_data: AtomicUsize::new(0),
+            taken_max: AtomicUsize::new(0),
+            written_at: AtomicI64::new(0),
             unreturned: AtomicUsize::new(0),
             unreturned_above_accounts: AtomicUsize::new(0),
             is_overdrawn: AtomicBool::new(false),
@@ -170,6 +188,7 @@ impl Default for Ledger {
             cleared_at: AtomicI64::new(0),
             reviewed_at: AtomicI64::new(0),
             shared: shared::Registry::default(),
+            observers: observers::Observers::default(),
             waits: AtomicU64::new(0),
         }
     }
@@ -194,7 +213,27 @@ impl Ledger {
     pub fn configure(&self, budget: Option<usize>, taken_from_data: usize) {
         self.budget.store(budget.unwrap_or(usize::MAX), Relaxed);
         self.taken_from_data.store(taken_from_data, Relaxed);
+        self.taken_max.store(taken_from_data, Relaxed);
         self.divide();
+    }
+
+    /// Notes that clients write, which ends a [rest](Ledger::rest).
+    pub fn note_writes(&self, now: Millis) {
+        store_if_changed(&self.taken_from_data, self.taken_max.load(Relaxed));
+        if now.since(Millis(self.written_at.load(Relaxed))).abs() > REST_MS / 10 {
+            self.written_at.store(now.get(), Relaxed);
+        }
+    }
+
+    /// If nobody writes any more, working memory takes nothing further from data. So no key is evicted for the connection and the
+    /// buffers of a reader or a monitoring tool. The caller has checked that memory is not above its limit.
+    pub fn rest(&self, now: Millis) {
+        let most = self.taken_max.load(Relaxed);
+        if self.budget().is_some() && now.since(Millis(self.written_at.load(Relaxed))) > REST_MS {
+            let taken = self.charged.load(Relaxed).min(most).saturating_sub(REST_ROOM_BYTES);
+            // It fails if the rest has begun earlier.
+            let _ = self.taken_from_data.compare_exchange(most, taken, Relaxed, Relaxed);
+        }
     }
 
     /// The budget, if there is one.
@@ -257,7 +296,7 @@ impl Ledger {
     /// The most of one transaction's writes that is working memory. The rest counts as the data that it will become, so that
     /// evicted keys make room for it before EXEC. Under `noeviction` nothing is taken from data.
     pub fn queued_writes_max(&self) -> usize {
-        match self.taken_from_data.load(Relaxed) {
+        match self.taken_max.load(Relaxed) {
             0 => usize::MAX,
             _ => self.part(4).saturating_mul(3),
         }

@@ -3,9 +3,11 @@
 //!
 //! The records are divided into shards by hash. A view writes to a shard while it holds the key's slot, so the records of one key are
 //! in their true order. Each shard has `rings` of removals, and the tables of `misses` that give a miss its cause. A flush or a
-//! large invalidation is one record for all its keys (`periods`). A shard's lock is a leaf, and may be taken under that of the periods.
+//! large invalidation is one record for all its keys (`periods`), and a filter tells which keys it may
+//! have had (`invalidated`). A shard's lock is a leaf, and may be taken under that of the periods.
 
 mod authors;
+mod invalidated;
 mod misses;
 mod named;
 mod periods;
@@ -23,6 +25,7 @@ use parking_lot::Mutex;
 
 use self::authors::Authors;
 pub use self::authors::{Author, Client};
+use self::invalidated::Invalidated;
 pub use self::misses::{Cause, MissCounts};
 use self::misses::{Minute, Misses};
 pub use self::named::{NamedMiss, NamedMisses};
@@ -40,7 +43,8 @@ const SHARDS: usize = 32;
 const MAXMEMORY_PART: usize = 500;
 const BYTES_MIN: usize = 1 << 20;
 /// How it divides that memory. The mass removals have the rest.
-const RINGS_PERCENT: usize = 77;
+const RINGS_PERCENT: usize = 71;
+const INVALIDATED_PERCENT: usize = 6;
 const MISSES_PERCENT: usize = 17;
 const AUTHORS_PERCENT: usize = 5;
 const REVIEW_MS: i64 = 10_000;
@@ -187,6 +191,7 @@ struct Shard {
     clock: Stamp,
     rings: Rings,
     misses: Misses,
+    invalidated: Invalidated,
     /// Its part of [`KeyHistory::bytes`].
     bytes: usize,
 }
@@ -194,7 +199,7 @@ struct Shard {
 impl Shard {
     #[cold]
     fn count_memory(&mut self, total: &AtomicUsize) {
-        let bytes = self.rings.memory() + self.misses.memory();
+        let bytes = self.rings.memory() + self.misses.memory() + self.invalidated.memory();
         if bytes != self.bytes {
             total.fetch_add(bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes)), Relaxed);
         }
@@ -256,6 +261,7 @@ impl KeyHistory {
         self.authors.limit(part(AUTHORS_PERCENT));
         self.each_shard(|shard| {
             shard.rings.limit(part(RINGS_PERCENT) / SHARDS);
+            shard.invalidated.limit(part(INVALIDATED_PERCENT) / SHARDS, shard.clock);
             shard.misses.limit(part(MISSES_PERCENT) / SHARDS);
         });
         if was_on != self.is_on() {
@@ -329,8 +335,8 @@ impl KeyHistory {
     ) {
         let hash = in_database(db, hash);
         let kind = if is_kept { Kind::Kept } else { Kind::Other };
-        self.write(db, hash, reason, now, |rings, stamp| {
-            rings.push(kind, Entry::new(stamp, reason, hash))
+        self.write(db, hash, reason, now, |shard| {
+            shard.rings.push(kind, Entry::new(shard.clock, reason, hash))
         });
     }
 
@@ -346,13 +352,16 @@ impl KeyHistory {
         let command = signature.reason.is_none().then_some(command);
         let reason = signature.reason.unwrap_or(reason);
         let author = Some(signature.author).filter(|it| self.knows(*it)).unwrap_or_default();
-        self.write(db, hash, reason, now, |rings, stamp| {
-            let entry = Entry::new(stamp, reason, hash).by(author, command, signature.is_in_script);
-            !signature.is_part_of_mass && rings.push(Kind::Command, entry)
+        self.write(db, hash, reason, now, |shard| {
+            if signature.is_part_of_mass {
+                return shard.invalidated.add(hash, signature.author, shard.clock);
+            }
+            let entry = Entry::new(shard.clock, reason, hash);
+            shard.rings.push(Kind::Command, entry.by(author, command, signature.is_in_script))
         });
     }
 
-    /// `push` returns whether the memory of the rings may have changed.
+    /// `push` returns whether the memory of the shard may have changed.
     #[inline(always)]
     fn write(
         &self,
@@ -360,12 +369,11 @@ impl KeyHistory {
         hash: u64,
         reason: Reason,
         now: Millis,
-        push: impl FnOnce(&mut Rings, Stamp) -> bool,
+        push: impl FnOnce(&mut Shard) -> bool,
     ) {
         let shard = &mut *self.shard(hash).lock();
         shard.clock = shard.clock.next(now);
-        if push(&mut shard.rings, shard.clock) | shard.misses.note_removal(db, hash, reason.cause())
-        {
+        if push(shard) | shard.misses.note_removal(db, hash, reason.cause()) {
             shard.count_memory(&self.bytes);
         }
     }
@@ -376,7 +384,8 @@ impl KeyHistory {
             return;
         }
         let mut periods = self.periods.lock();
-        periods.add(Mass { db, reason, author, stamp: self.stamp_for_all(now) });
+        let stamp = self.stamp_for_all(now);
+        periods.add(Mass { db, reason, author, began: stamp, stamp });
         // An invalidation still reports each of its keys to the tables of misses.
         if reason != Reason::Invalidated {
             self.each_shard(|shard| shard.misses.forget(db, shard.clock));
@@ -432,10 +441,17 @@ impl KeyHistory {
             client: self.authors.client(mass.author),
             port: mass.author.port(),
         };
+        let may_include = |mass: &&Mass| {
+            let filter = &self.shard(hash).lock().invalidated;
+            mass.reason != Reason::Invalidated
+                || !filter.covers(mass.began)
+                || filter.may_have(hash, mass.author)
+        };
+        let mass_removals = periods.mass_removals(db, slot, stamp).filter(may_include);
         Answer {
             removal,
             is_last: stamp > reach,
-            mass_removals: periods.mass_removals(db, slot, stamp).map(describe).collect(),
+            mass_removals: mass_removals.map(describe).collect(),
             since: since.time(),
             reach: reach.time(),
         }

@@ -319,7 +319,13 @@ pub const LONG: Tier = Tier {
             "status-page",
             "Chromium shows the status page",
             &[Node, Need::Chromium],
-            &[Check("monitoring page logins incidents")],
+            &[Check("monitoring page overview keys logins deployments incidents")],
+        ).covering(&[paths::MONITORING]),
+        step(
+            "timeline",
+            "each of 200 failovers is one event of the timeline",
+            &[Node],
+            &[Check("monitoring failovers")],
         ).covering(&[paths::MONITORING]),
         step(
             "clients",

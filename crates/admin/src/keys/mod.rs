@@ -6,6 +6,7 @@
 mod census;
 mod figures;
 pub(crate) mod lasting;
+mod names;
 mod pattern;
 mod rows;
 mod sampling;
@@ -16,6 +17,7 @@ mod unevictable;
 
 pub use census::{Census, Extent, Progress, Request};
 pub use figures::{Event, IDLE_BOUNDS, Measured};
+pub use names::{name_of, pattern_of, readable, readings};
 pub use pattern::{DEPTH_MAX, belongs_to, plain_prefixes, printable};
 pub(crate) use rows::whole;
 pub use rows::{Breakdown, Row, is_unexplained};

@@ -42,6 +42,8 @@ pub(super) struct Report {
     /// Its records are complete from that removal on.
     pub is_last: bool,
     pub mass_removals: Vec<Removal>,
+    /// The databases in which the user may ask about the key. Release 0.8 does not tell them.
+    pub databases: Option<Vec<u8>>,
 }
 
 fn integer(map: &Value, name: &str) -> Option<i64> {
@@ -90,6 +92,9 @@ impl Report {
                 .iter()
                 .filter_map(removal)
                 .collect(),
+            databases: field(reply, "databases").map(|list| {
+                items(list).iter().filter_map(|db| u8::try_from(db.as_integer()?).ok()).collect()
+            }),
             node,
         })
     }

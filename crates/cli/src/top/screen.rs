@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use larder_admin::keys;
 use larder_admin::{Info, Survey};
 use larder_base::sort::CompactSort;
 use larder_cluster::layout::{StorageFault, Verdict};
@@ -174,7 +175,7 @@ fn limit(info: &Info) -> Cell {
     let Some(limit) = info.number("maxmemory").filter(|limit| *limit > 0) else {
         return (Style::Dim, "none".to_owned());
     };
-    let share = info.number("used_memory").unwrap_or(0) as f64 / limit as f64;
+    let share = info.counted_memory() as f64 / limit as f64;
     // Where nothing is evicted, a full memory refuses writes.
     let is_full = share > 0.9 && !info.can_evict() && !info.can_spill();
     (if is_full { Style::Alarm } else { Style::Plain }, percent(share))
@@ -305,7 +306,7 @@ fn wrong(fleet: &Fleet) -> Vec<Line> {
 
 /// Text of others as it can be shown: an escape sequence in a key must not reach the terminal.
 fn printable(text: &[u8]) -> String {
-    text.escape_ascii().to_string().replace("\\\"", "\"").replace("\\'", "'")
+    keys::readable(&keys::printable(text))
 }
 
 fn scaled(value: f64, step: f64, units: &[&str]) -> String {

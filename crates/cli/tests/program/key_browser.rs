@@ -44,6 +44,21 @@ fn the_fields_of_a_hash_show_their_ttls() {
 }
 
 #[test]
+fn a_huge_element_hides_only_itself() {
+    let web = Web::start(&[]);
+    let huge = "x".repeat(9 << 20);
+    web.server.ask(["HSET", "hash", "huge", &huge, "small", "1"]);
+    web.server.ask(["RPUSH", "list", "a", "b", &huge]);
+    web.server.ask("EVAL \"for i = 1, 200 do redis.call('RPUSH', 'list', i) end\" 0");
+    let key = |query: &str| read(&web, ":", &format!("/api/key?name={query}"));
+    assert_eq!(key("hash")["rows"], json!([["small", "1"], ["huge", {"omitted_bytes": 9 << 20}]]));
+    assert_eq!(key("hash&field=small")["rows"], json!([["small", "1"]]));
+    assert_eq!(key("hash&field=none")["rows"], json!([]));
+    let list = key("list");
+    assert!(list["kind"] == "list" && list["ttl_ms"] == -1 && list["notice"].is_string(), "{list}");
+}
+
+#[test]
 fn a_name_of_any_length_can_be_opened() {
     let web = Web::start(&[]);
     let names = [5000, 5001, 100_000].map(|length| "n".repeat(length));

@@ -71,6 +71,7 @@ mod module_types;
 mod newer_peers;
 mod no_loss;
 mod no_loss_restarts;
+mod observers;
 mod old_peers;
 mod operating;
 mod operating_advice;

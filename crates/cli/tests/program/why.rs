@@ -102,6 +102,36 @@ fn a_flush_or_a_large_invalidation_is_a_possible_cause_and_displaces_nothing() {
 }
 
 #[test]
+fn an_invalidation_is_no_cause_for_keys_that_it_has_not_removed() {
+    let server = larder().start();
+    let mut client = server.connect();
+    client.pipeline(["SET early x", "DEL early"]);
+    client.pipeline((0..900).map(|number| format!("SET page:{number} x")));
+    assert_eq!(client.ask("CACHE.INVALIDATE MATCH page:*"), 900);
+    assert_eq!(why(&server, "early", &[])["is_last_removal"], true);
+    let text = said(&server, "never", &[]).unwrap();
+    assert!(text.contains("never existed") && !text.contains("possible cause"), "{text}");
+}
+
+#[test]
+fn all_open_databases_and_all_readings_of_a_name_are_asked() {
+    let server = larder().start();
+    let mut client = server.connect();
+    client.pipeline(["SELECT 1", "SET price 1", "SELECT 2", "SET price 2", "DEL price"]);
+    client.ask(["SET", "two\nlines", "x"]);
+    client.ask("ACL SETUSER narrow on >pass ~* +@read db=2");
+    let text = said(&server, "price", &[]).unwrap();
+    assert!(
+        text.starts_with("In database 1:\nThe key exists") && text.contains("database 2:"),
+        "{text}"
+    );
+    let narrow = why(&server, "price", &["--user", "narrow", "-a", "pass"]);
+    assert_eq!((&narrow["databases"], &narrow["state"]), (&json!([2]), &json!("absent")));
+    assert!(said(&server, "price", &["-n", "0"]).unwrap().contains("Only database 0 was asked"));
+    assert_eq!(why(&server, r" two\nlines ", &[])["state"], "present");
+}
+
+#[test]
 fn a_user_learns_only_what_its_rights_allow() {
     let web = Web::start(&[]);
     web.server.connect().pipeline([

@@ -5,20 +5,21 @@ import { empty, html, note, scrolling } from "../dom.js";
 import * as format from "../format.js";
 import { loginButton } from "../login.js";
 import { addressOf, isBrowsing, nameOfKey, place } from "../place.js";
-import { facts, value } from "./value.js";
-import { askWhy, explanation, whyLink } from "./why.js";
+import { bytesOf } from "./text.js";
+import { facts, isDue, value } from "./value.js";
+import { askWhy, explanation, openMeantKey, whyLink } from "./why.js";
 
-/** @import { Child, FoundKeys, KeyValue, Panel, Status } from "../types" */
+/** @import { Child, Finding, FoundKeys, KeyValue, Panel, Status } from "../types" */
 
 /** A page of keys is complete with so many, or after so many requests. */
 const PAGE_KEYS = 50;
 const ROUNDS_MAX = 10;
 const SEARCH_PARAMETERS = ["db", "text", "prefix", "beside", "cursor"];
-const KEY_PARAMETERS = ["db", "key", "locator", "from", "full"];
+const KEY_PARAMETERS = ["db", "key", "locator", "from", "full", "field"];
 
 /** @type {(FoundKeys & { id: string, isBusy: boolean, error: unknown }) | null} */
 let search = null;
-/** @type {{ id: string, key: KeyValue | null, readAt: number, error: unknown, why?: string[] | null } | null} */
+/** @type {{ id: string, key: KeyValue | null, readAt: number, error: unknown, isBusy?: boolean, why?: Finding | null } | null} */
 let opened = null;
 /** @type {Map<string, string | null>} The cursor before each page that the viewer has reached from there. */
 const earlierPages = new Map();
@@ -53,12 +54,17 @@ export const browser = {
           if (input) input.value = text;
         }
       }
+      if (place().why !== undefined && wanted.text !== undefined) openMeantKey(wanted);
       if (key.key === undefined) opened = null;
       else if (opened?.id !== addressOf(key)) open(key, redraw).then(() => element.querySelector(".key")?.scrollIntoView({ block: "nearest" }));
       redraw();
     };
     element.addEventListener("submit", (event) => {
       event.preventDefault();
+      if (event.target instanceof HTMLFormElement && event.target.dataset.field !== undefined) {
+        location.hash = addressOf({ ...place(), field: field("field")?.value || null, from: null, at: null, back: null });
+        return;
+      }
       // The same search is repeated.
       search = null;
       location.hash = addressOf({ db: field("db")?.value, text: field("text")?.value || null });
@@ -66,13 +72,20 @@ export const browser = {
     });
     element.addEventListener("click", ({ target }) => {
       const button = target instanceof Element ? target.closest("button") : null;
-      if (button?.dataset.again !== undefined) open(pick(KEY_PARAMETERS), redraw);
+      const isOpenRow = target instanceof Element && target.closest(".found a[aria-current=true]")?.getAttribute("href") === location.hash;
+      if (button?.dataset.again !== undefined || isOpenRow) open(pick(KEY_PARAMETERS), redraw);
+      const text = opened?.key?.text;
       if (button?.dataset.copy === "name") copy(format.keyName(place().key), button);
-      if (button?.dataset.copy === "value") copy(typeof opened?.key?.text === "string" ? opened.key.text : (opened?.key?.text?.text ?? ""), button);
+      if (button?.dataset.copy === "value" && typeof text === "string") copy(text, button);
+      if (button?.dataset.save !== undefined && text && typeof text !== "string") save(bytesOf(text.text));
     });
     addEventListener("hashchange", follow);
     // The TTL counts down.
-    setInterval(() => opened && isBrowsing() && redraw(), 1000);
+    setInterval(() => {
+      if (!opened || !isBrowsing()) return;
+      if (opened.key && !opened.isBusy && !document.hidden && isDue(opened.key, opened.readAt)) open(pick(KEY_PARAMETERS), redraw);
+      redraw();
+    }, 1000);
     follow();
   },
 };
@@ -89,6 +102,15 @@ function copy(text, button) {
   };
   document.addEventListener("copy", fill, { once: true });
   if (document.execCommand("copy")) button.textContent = "Copied";
+}
+
+/** @param {Blob} bytes The clipboard takes only text. */
+function save(bytes) {
+  const link = document.createElement("a");
+  link.href = URL.createObjectURL(bytes);
+  link.download = "value.bin";
+  link.click();
+  URL.revokeObjectURL(link.href);
 }
 
 /**
@@ -132,13 +154,15 @@ async function open(wanted, redraw) {
   /** @type {NonNullable<typeof opened>} */
   const own = opened?.id === id ? opened : { id, key: null, readAt: 0, error: null };
   opened = own;
+  own.isBusy = true;
   try {
     [own.key, own.error] = [await ask("api/key", { ...rest, name }), null];
   } catch (error) {
     [own.key, own.error] = [null, error];
   }
-  own.why = own.key?.kind === "none" || own.error instanceof Refusal ? await askWhy(name, rest.db) : null;
   own.readAt = Date.now();
+  own.why = own.key?.kind === "none" || own.error instanceof Refusal ? await askWhy({ name }, rest.db) : null;
+  own.isBusy = false;
   redraw();
 }
 
@@ -188,7 +212,7 @@ function found() {
       { class: "actions" },
       wanted.cursor !== undefined && page(before === undefined ? "First page" : "Previous page", before ?? null),
       cursor !== null && !isBusy && !error && page("Next page", cursor),
-      !isBusy && !keys[0]?.is_exact && whyLink(wanted),
+      !isBusy && !keys[0]?.is_exact && !(error && !(error instanceof Refusal)) && whyLink(wanted, keys.length > 0),
     ),
   );
 }
@@ -203,7 +227,11 @@ function details() {
   if (key) content = key.kind === "none" ? empty("This key does not exist.") : [facts(key, readAt), value(key, readAt)];
   if (opened.why) content = [error ? problem(error) : null, explanation(opened.why)];
   const action = (/** @type {string} */ label, /** @type {Record<string, string>} */ data) => html("button", { type: "button", ...data }, label);
-  const isWhole = key?.text && !key.is_partial && (typeof key.text === "string" || !key.text.is_cut);
-  const actions = [action("Read again", { "data-again": "" }), locator ? null : action("Copy name", { "data-copy": "name" }), isWhole ? action("Copy value", { "data-copy": "value" }) : null];
+  const text = key?.is_partial ? null : key?.text;
+  const actions = [
+    action("Read again", { "data-again": "" }),
+    !locator && action("Copy name", { "data-copy": "name" }),
+    typeof text === "string" ? action("Copy value", { "data-copy": "value" }) : Boolean(text?.is_escaped && !text.is_cut) && action("Save value", { "data-save": "" }),
+  ];
   return html("div", { class: "key" }, title, html("p", { class: "actions" }, actions), content, key && note(`As of ${format.time(readAt)}.`));
 }

@@ -87,6 +87,13 @@ export const charts = {
       if (moment) element.scrollIntoView({ block: "nearest" });
       redraw();
     });
+    // The focus may be on a button of the timeline, from which the charts were zoomed.
+    document.addEventListener("keydown", ({ key }) => {
+      if (key !== "Escape" || (zoom === null && chosen === null)) return;
+      zoom = null;
+      choose(null);
+      if (document.activeElement !== document.body) document.activeElement?.scrollIntoView({ block: "nearest" });
+    });
     element.addEventListener("pointermove", (event) => choose(momentAt(event)));
     element.addEventListener("pointerleave", () => choose(null));
     element.addEventListener("focusout", () => (chosen = null));
@@ -94,12 +101,11 @@ export const charts = {
       if (!(event.target instanceof Element && event.target.matches("[role=slider]"))) return;
       const [at, step] = [chosen ?? edges.to, Math.max(STEP_MS, (edges.to - edges.from) / 100)];
       /** @type {Record<string, number | undefined>} */
-      const moments = { ArrowLeft: at - step, ArrowRight: at + step, PageDown: at - 10 * step, PageUp: at + 10 * step, Home: edges.from, End: edges.to, Enter: at, Escape: at };
+      const moments = { ArrowLeft: at - step, ArrowRight: at + step, PageDown: at - 10 * step, PageUp: at + 10 * step, Home: edges.from, End: edges.to, Enter: at };
       const moment = moments[event.key];
       if (moment === undefined) return;
       event.preventDefault();
       if (event.key === "Enter") zoom = at;
-      if (event.key === "Escape") zoom = null;
       choose(Math.min(Math.max(moment, edges.from), edges.to));
     });
   },
@@ -124,7 +130,7 @@ function legend({ events }, points, oldest) {
       RANGES.map(([minutes, label]) => choice(label, zoom === null && minutes === rangeMinutes, { "data-minutes": minutes })),
       failover >= oldest && choice("Last failover", zoom === failover, { "data-moment": failover }),
     ),
-    note("A click or Enter zooms in, and Escape out. The arrow keys move through time. Dashed lines are events of the timeline."),
+    note("A click or Enter zooms in, and Escape returns to the present. The arrow keys move through time. Dashed lines are events of the timeline."),
     points.some(({ lacks }) => lacks > 0) &&
       note(html("span", { class: "swatch doubt" }), `Incomplete: shaded times lack the samples of ${format.some(lacking) || "a former node"}. A gap is unknown.`),
   );

@@ -2,10 +2,12 @@
 
 import { empty, html, note, scrolling, table } from "../dom.js";
 import * as format from "../format.js";
-import { noteOnMissing } from "../shards.js";
+import { noteOnMissing, noteOnRestarts } from "../shards.js";
 
 /** @import { BusyClient, Highest, Panel } from "../types" */
 
+/** The nodes keep peaks for so long. */
+export const PEAK_SECONDS = 3600;
 /** So many are shown for each measure. */
 const SHOWN = 4;
 
@@ -36,10 +38,12 @@ export const clients = {
       withPeak(client.connections, client.most_connections, format.count),
       withPeak(client.bytes_per_second, client.most_bytes, format.bandwidth),
     ]);
+    const lost = noteOnRestarts(status, "clients and peaks", PEAK_SECONDS);
     return [
-      rows.length > 0 ? scrolling("Connections and bandwidth by client", table(COLUMNS, rows)) : empty("No application has connected in the last hour."),
+      rows.length > 0 ? scrolling("Connections and bandwidth by client", table(COLUMNS, rows)) : empty(`No application has connected ${lost ? "since the restart" : "in the last hour"}.`),
       note("A client is all connections to a node with the same machine, user and name. Peaks are those of the last hour."),
       noteOnMissing(status, "clients", (details) => details.has_past),
+      lost,
     ];
   },
 };

@@ -3,8 +3,8 @@
 import { bar, empty, html, note, table } from "../dom.js";
 import * as format from "../format.js";
 import { keyLink } from "../place.js";
-import { noteOnMissing } from "../shards.js";
-import { withPeak } from "./clients.js";
+import { noteOnMissing, noteOnRestarts } from "../shards.js";
+import { PEAK_SECONDS, withPeak } from "./clients.js";
 
 /** @import { Key, KeyStats, Panel, Shard, View } from "../types" */
 
@@ -33,7 +33,7 @@ export const heavyKeys = {
   render(view) {
     if (view.status.denied.includes("KEYSTATS")) return empty(DENIED);
     const keys = ranked(view, (all) => all.flatMap((stats) => stats.heavy)).slice(0, SHOWN - 3);
-    const lacking = noteOnMissing(view.status, "keys", (details) => details.keys && details.has_past);
+    const lacking = [noteOnMissing(view.status, "keys", (details) => details.keys && details.has_past), noteOnRestarts(view.status, "peaks", PEAK_SECONDS)];
     if (keys.length === 0) return [empty("No key that you may read has taken much bandwidth."), lacking];
     const remark = note("Estimated means of about ten seconds, sorted by their peaks in the last hour. The keys of one request share its bytes evenly.");
     return [list(keys, "Bandwidth", bandwidth), remark, lacking];

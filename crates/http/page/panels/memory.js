@@ -21,7 +21,7 @@ export const memory = {
     });
     return [
       scrolling("Parts of the memory by node", table(COLUMNS, rows)),
-      note("Data includes a few megabytes of fixed tables. The backlog keeps recent writes for replicas that reconnect. Other is the program and its buffers."),
+      note("Data includes a few megabytes of fixed tables. The backlog keeps recent writes for replicas that reconnect. Other is the program and its buffers. Most buffers do not count against maxmemory, so a total may exceed it."),
       noteOnMissing(status, "figures", (details) => details.memory),
     ];
   },

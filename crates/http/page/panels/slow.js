@@ -2,7 +2,7 @@
 
 import { empty, html, table } from "../dom.js";
 import * as format from "../format.js";
-import { noteOnMissing } from "../shards.js";
+import { noteOnMissing, noteOnRestarts } from "../shards.js";
 
 /** @import { Panel, SlowCommand, Status } from "../types" */
 
@@ -31,13 +31,15 @@ export const slowCommands = {
       ];
     });
     const missing = noteOnMissing(status, "slow commands", (details) => details.slow);
-    const none = missing ? "The nodes that answer have no slow command." : "No command has run longer than slowlog-log-slower-than.";
-    return [rows.length > 0 ? table(COLUMNS, rows) : empty(none), missing];
+    const lost = noteOnRestarts(status, "slow commands");
+    const none = missing || lost ? "The nodes that answer have logged no slow command since their start." : "No command has run longer than slowlog-log-slower-than since the start.";
+    return [rows.length > 0 ? table(COLUMNS, rows) : empty(none), missing, lost];
   },
 };
 
-/** @param {SlowCommand["words"]} words */
-function command(words) {
+/** @param {SlowCommand["words"]} printable */
+function command(printable) {
+  const words = printable.map((word) => word && format.keyName(word));
   const whole = html("code", { class: "command" }, words.map((word) => [word ?? html("span", { class: "tag" }, "hidden"), " "]));
   const text = words.map((word) => word ?? "…").join(" ");
   return text.length <= LETTERS_MAX ? whole : html("details", {}, html("summary", {}, html("code", {}, `${text.slice(0, LETTERS_MAX)}…`)), whole);
@@ -51,8 +53,7 @@ function chosen({ survey, details }) {
   const entries = survey.nodes.flatMap(({ id, address }) => (details[id]?.slow ?? []).map((entry) => ({ ...entry, address })));
   /** @type {Map<string, SlowCommand & { address: string }>} */
   const commands = new Map();
-  const isOwn = (/** @type {SlowCommand} */ entry) => entry.client_name === "larder-status-page";
-  for (const entry of entries.filter((entry) => !isOwn(entry)).sort((a, b) => b.micros - a.micros)) {
+  for (const entry of entries.sort((a, b) => b.micros - a.micros)) {
     const key = JSON.stringify(entry.words);
     const known = commands.get(key);
     commands.set(key, known ? { ...known, count: known.count + entry.count, last_s: Math.max(known.last_s, entry.last_s) } : entry);

@@ -75,7 +75,8 @@ function nodeCard(node, { rates }) {
   const isOwner = node.role === "primary" && node.slot_count > 0;
   const role = node.role === "replica" ? "Replica" : !isOwner && isDown(node) ? "Former primary" : "Primary";
   const load = node.lag_bytes === null ? format.rate(rates.get(node.id)) : `lag ${format.bytes(node.lag_bytes)}`;
-  const memory = format.bytes(node.used_memory) + (node.maxmemory ? ` of ${format.bytes(node.maxmemory)}` : "");
+  // As in the chart, only what counts against a limit is compared with it.
+  const memory = node.maxmemory ? `${format.bytes(node.counted_memory)} of ${format.bytes(node.maxmemory)}` : format.bytes(node.used_memory);
   const figures =
     node.used_memory === null
       ? html("p", { class: "figures" }, node.error ?? "not asked")
@@ -91,7 +92,7 @@ function nodeCard(node, { rates }) {
     ),
     html("p", { class: "address" }, node.address),
     figures,
-    node.maxmemory !== null && bar((node.used_memory ?? 0) / node.maxmemory),
+    node.maxmemory !== null && bar((node.counted_memory ?? 0) / node.maxmemory),
     ...largestAccounts(node).map(([name, bytes]) =>
       html("p", { class: "figures" }, html("span", {}, `held by ${name.replace("_", " ")}`), html("span", {}, format.bytes(bytes))),
     ),

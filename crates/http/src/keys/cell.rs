@@ -9,6 +9,8 @@ use serde::Serialize;
 pub enum Cell {
     /// All of a text, as it is.
     Whole(String),
+    /// A value that was too large to be read.
+    Omitted { omitted_bytes: u64 },
     /// Anything else.
     Other {
         text: String,

@@ -1,9 +1,10 @@
 //! The key browser's connection to a client port. It follows redirects, and bounds the size and the time of all replies.
 
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use larder_admin::replies::items;
-use larder_admin::{Access, Address, Cause, Connection, Error, Value};
+use larder_admin::{Access, Address, Cause, Connection, Error, Value, observers};
 
 use super::Problem;
 use crate::host::Viewer;
@@ -136,15 +137,18 @@ impl<'r> Link<'r> {
         let mut connection = self.connection.take().map_or_else(|| self.open(left), Ok)?;
         connection.send(words)?;
         let reply = connection.receive_within(left, REPLY_BYTES_MAX);
-        let reply = reply.map_err(|error| connection.error(error.into()))?.ok_or_else(|| {
-            let reason = format!("the reply is larger than {} MiB", REPLY_BYTES_MAX >> 20);
-            connection.error(Cause::Io(std::io::Error::other(reason)))
-        })?;
+        let reply = reply
+            .map_err(|error| connection.error(error.into()))?
+            .ok_or_else(|| connection.error(Cause::Io(ErrorKind::FileTooLarge.into())))?;
         self.connection.insert(connection).checked(reply)
     }
 
     fn open(&self, timeout: Duration) -> Result<Connection, Error> {
         let mut connection = Connection::open(&self.address, self.access, timeout)?;
+        let name = ["CLIENT", "SETNAME", observers::PAGE];
+        if self.viewer.may_run(&name) {
+            connection.pipeline(&[name.to_vec()])?;
+        }
         if self.db != 0 {
             connection.call(&["SELECT", &self.db.to_string()])?;
         }
@@ -167,10 +171,18 @@ fn redirect(error: &Error) -> Option<(Address, bool)> {
 }
 
 pub fn problem(error: &Error) -> Problem {
+    if matches!(&error.cause, Cause::Io(cause) if cause.kind() == ErrorKind::FileTooLarge) {
+        return too_large();
+    }
     match error.reply().and_then(|reply| reply.strip_prefix("NOPERM ")) {
         Some(reason) => Problem::Permission(format!("{reason}.")),
         None => Problem::Node(format!("{error}.")),
     }
+}
+
+pub fn too_large() -> Problem {
+    let most = REPLY_BYTES_MAX >> 20;
+    Problem::TooLarge(format!("This part is larger than {most} MiB. Read it with larder cli."))
 }
 
 fn moving() -> Problem {

@@ -1,6 +1,6 @@
 //! Which keys a request of the key browser selects. It must never know connections.
 
-use larder_admin::keys::belongs_to;
+use larder_admin::keys::{belongs_to, pattern_of, readings};
 use larder_base::glob;
 
 use super::Problem;
@@ -43,20 +43,24 @@ impl Search {
                 Search { glob, names: Vec::new(), filter }
             }
             _ => {
-                let glob = query::pattern_of(pattern.as_deref().unwrap_or("*"));
+                let glob = pattern_of(pattern.as_deref().unwrap_or("*"));
                 Search { glob, names: Vec::new(), filter: Filter::None }
             }
         })
     }
 
-    /// A name, a part of one, or a pattern in which only `*` is special. A backslash may be itself, or begin one of the page's escapes.
+    /// A name, a part of one, or a pattern. Names contain `?`, `[` and `\` too, so the text is matched both as SCAN reads it and
+    /// with only `*` as a wildcard.
     fn of_text(text: &str) -> Search {
-        let mut names = vec![text.as_bytes().to_vec(), query::name_of(text)];
-        names.dedup();
+        let names = readings(text.as_bytes());
         let around: &[u8] = if text.contains('*') { b"" } else { b"*" };
         let glob = |name: &Vec<u8>| [around, &with_stars_only(name), around].concat();
-        let globs: Vec<Vec<u8>> = names.iter().map(glob).collect();
-        names.extend(Some(text.trim()).filter(|it| *it != text).map(Vec::from));
+        let for_scan =
+            [text, text.trim_ascii()].into_iter().filter(|it| it.contains(['*', '?', '[']));
+        let mut globs: Vec<Vec<u8>> =
+            names.iter().map(glob).chain(for_scan.map(Vec::from)).collect();
+        globs.sort_unstable();
+        globs.dedup();
         match globs.as_slice() {
             [only] => Search { glob: only.clone(), names, filter: Filter::None },
             _ => Search { glob: b"*".to_vec(), names, filter: Filter::Globs(globs) },

@@ -6,7 +6,7 @@ use larder_admin::keys::printable;
 use larder_admin::replies::{field, field_text, items, text};
 use larder_admin::{Info, Value, slow_log};
 use larder_diagnostics::clients::{self, BusyClient};
-use larder_diagnostics::{CLIENT_NAME, history, lines, timeline};
+use larder_diagnostics::{history, lines, timeline};
 use serde::Serialize;
 
 use super::Replies;
@@ -36,6 +36,8 @@ const GROUPED: &str = "GROUPED";
 #[derive(Serialize)]
 pub struct Details {
     run_id: String,
+    /// Its slow log and its peaks reach back no further.
+    uptime_s: Option<u64>,
     /// The connections of applications, or all if the server cannot tell them apart.
     clients: Option<u64>,
     requests: Option<u64>,
@@ -181,6 +183,7 @@ impl Details {
         let as_seen = |it: BusyClient| BusyClient { user: it.user.filter(|_| sight.users), ..it };
         Details {
             run_id: info.text("run_id").to_owned(),
+            uptime_s: info.number("uptime_in_seconds"),
             clients: info.number("application_clients").or(info.number("connected_clients")),
             requests: sections.as_ref().map(|_| calls.fold(0, u64::saturating_add)),
             http_port: info.number("http_port").filter(|port| *port > 0),
@@ -222,8 +225,7 @@ fn slow_command(entry: &slow_log::Entry<'_>, viewer: &dyn Viewer) -> SlowCommand
     let mut words: Vec<_> =
         shown.map(|(word, is_visible)| is_visible.then(|| printable(word))).collect();
     words.dedup_by(|a, b| a.is_none() && b.is_none());
-    // The page leaves its own commands out by their name.
-    let is_named = viewer.sight().clients || entry.client_name == CLIENT_NAME.as_bytes();
+    let is_named = viewer.sight().clients;
     SlowCommand {
         time_s: entry.time_s,
         micros: entry.micros,

@@ -3,8 +3,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use larder_admin::{Access, Pool};
-use larder_diagnostics::CLIENT_NAME;
+use larder_admin::{Access, Pool, observers};
 
 use crate::host::Viewer;
 
@@ -15,11 +14,24 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 /// A node that is silent for this long is shown as not answering.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The idle pools, each with the time of its creation.
-#[derive(Default)]
-pub struct Pools(Mutex<Vec<(Instant, Pool)>>);
+/// The pools of all viewers.
+pub struct Pools {
+    /// Each with the time of its creation.
+    idle: Mutex<Vec<(Instant, Pool)>>,
+    thread_start: fn(),
+}
 
 impl Pools {
+    /// The threads of the pools call `thread_start` first.
+    pub fn new(thread_start: fn()) -> Pools {
+        Pools { idle: Mutex::default(), thread_start }
+    }
+
+    /// Whether no pool is kept.
+    pub fn is_empty(&self) -> bool {
+        self.lock().is_empty()
+    }
+
     /// Lends a pool that logs in as `access` says.
     pub fn with<R>(
         &self,
@@ -37,7 +49,10 @@ impl Pools {
         };
         let (created, mut pool) =
             kept.unwrap_or_else(|| (Instant::now(), Pool::new(access, TIMEOUT)));
-        pool.set_name(Some(CLIENT_NAME).filter(|it| viewer.may_run(&["CLIENT", "SETNAME", it])));
+        pool.set_name(
+            Some(observers::PAGE).filter(|it| viewer.may_run(&["CLIENT", "SETNAME", it])),
+        );
+        pool.on_thread_start(self.thread_start);
         let result = work(&mut pool);
         let mut pools = self.lock();
         pools.insert(0, (created, pool));
@@ -51,6 +66,6 @@ impl Pools {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<(Instant, Pool)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -73,6 +73,8 @@ pub struct Session {
     pub version: Version,
     /// CLIENT SETNAME.
     pub name: Vec<u8>,
+    /// That is the name of the status page or of a tool that only looks.
+    pub is_observer: bool,
     /// How the history of keys names the client. Whoever changes its user, name or sender resets this.
     pub author: KnownAuthor,
     /// CLIENT SETINFO.
@@ -492,6 +494,7 @@ impl Session {
             db: DbIndex(0),
             version: Version::Resp2,
             name: Vec::new(),
+            is_observer: false,
             author: KnownAuthor::default(),
             lib: (Vec::new(), Vec::new()),
             audience: Audience::default(),
@@ -590,6 +593,7 @@ impl Session {
 
     /// Gives the client a name, or none with an empty one.
     pub fn set_name(&mut self, name: Vec<u8>) {
+        self.is_observer = larder_diagnostics::observers::is_named(&name);
         self.name = name;
         self.author.forget();
     }
@@ -649,13 +653,13 @@ impl Session {
         }
     }
 
-    /// Whether the other end is neither a server, nor the status page, nor a running `larder cluster` command.
+    /// Whether the other end is neither a server, nor an observer, nor a running `larder cluster` command.
     pub fn is_application(&self) -> bool {
         self.via != Via::Link
             && !self.is_lane
             && self.replication.role == Role::Client
             && self.modes.operator.is_none()
-            && self.name != larder_diagnostics::CLIENT_NAME.as_bytes()
+            && !self.is_observer
     }
 
     /// The name of the client's user.

@@ -1,6 +1,7 @@
 //! KEYHISTORY: what this node knows about the removal of one key. It is never redirected, because a former primary may know what the
 //! present one does not. `larder why` and the key browser ask all nodes, and join their answers.
 
+use larder_acl::User;
 use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::routing::{ClusterState, DownReason};
@@ -130,8 +131,10 @@ fn key_history(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
     }
 
     let registry = &server.node.engine.registry;
+    let databases = (0..=u8::MAX).take(keyspace.databases());
+    let databases: Vec<u8> = databases.filter(|db| may_ask(call, DbIndex(*db), key)).collect();
     let mut reply = call.reply();
-    reply.map(9);
+    reply.map(10);
     reply.bulk(b"role");
     reply.bulk(part.name());
     reply.bulk(b"now");
@@ -164,6 +167,9 @@ fn key_history(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Comman
     answer.mass_removals.truncate(MASS_REMOVALS_MAX);
     reply.array(answer.mass_removals.len());
     answer.mass_removals.iter().for_each(|it| write_removal(&mut reply, it, registry, sight));
+    reply.bulk(b"databases");
+    reply.array(databases.len());
+    databases.iter().for_each(|db| reply.count((*db).into()));
     Ok(())
 }
 
@@ -177,18 +183,26 @@ fn check_rights(
     let Some(user) = &call.session.login.user else {
         return Ok((Sight { users: true, clients: true }, true));
     };
-    // One selector must grant both the key and a command that shows as much.
-    let (engine, words) = (&server.node.engine, [b"PTTL".as_slice(), key]);
-    let reads_key = engine.registry.find_recorded(b"pttl").is_some_and(|entry| {
-        let request = Request::resolve(&engine.keyspace, entry, Args::new(&words), None);
-        judge(user, &request, db).is_ok()
-    });
-    if !reads_key && !users.may_ask_about_any_key(user) {
+    if !may_ask(call, db, key) {
         note_missing_keys(server, call.client(), key, call.runner.now);
         return Err(CommandError::text("NOPERM No permissions to access a key"));
     }
     let sight = Sight { users: users.may_list_users(user), clients: users.may_list_clients(user) };
-    Ok((sight, reads_key))
+    Ok((sight, reads_key(server, user, db, key)))
+}
+
+fn may_ask(call: &Call<'_, '_, '_>, db: DbIndex, key: &[u8]) -> bool {
+    let (server, user) = (call.runner.server, call.session.login.user.as_deref());
+    user.is_none_or(|it| reads_key(server, it, db, key) || server.users.may_ask_about_any_key(it))
+}
+
+/// One selector must grant both the key and a command that shows as much.
+fn reads_key(server: &Server, user: &User, db: DbIndex, key: &[u8]) -> bool {
+    let (engine, words) = (&server.node.engine, [b"PTTL".as_slice(), key]);
+    engine.registry.find_recorded(b"pttl").is_some_and(|entry| {
+        let request = Request::resolve(&engine.keyspace, entry, Args::new(&words), None);
+        judge(user, &request, db).is_ok()
+    })
 }
 
 /// A text that is unknown, or that the caller may not see, is empty.

@@ -194,8 +194,8 @@ fn list(call: &mut Call<'_, '_, '_>, entries: Vec<(Remarkable, Option<(usize, i6
         reply.array(entry.args.len());
         entry.args.iter().for_each(|arg| reply.bulk(arg));
         reply.bulk(if hides_clients { b"(redacted)" } else { entry.peer.as_bytes() });
-        // The status page leaves its own commands out by their name.
-        let is_named = !hides_clients || *entry.name == *larder_diagnostics::CLIENT_NAME.as_bytes();
+        // Observers leave their own commands out by their name.
+        let is_named = !hides_clients || larder_diagnostics::observers::is_named(&entry.name);
         reply.bulk(if is_named { &entry.name } else { b"" });
         if let Some((count, last_s)) = group {
             reply.count(count);

@@ -304,7 +304,8 @@ impl Gate {
                     Opening::ReadsAndWrites
                 }
             }
-            Gate::Monitor => Opening::unless(session.modes.monitor),
+            // Only the usual path leaves the reads of an observer out of the hit ratio.
+            Gate::Monitor => Opening::unless(session.modes.monitor || session.is_observer),
             Gate::Transaction => Opening::unless(session.multi.is_some()),
             Gate::Order => Opening::unless(restrictions.has_any([Restriction::Departed])),
             // Only the usual path releases what a parked request holds. A short path declines a cold key under its lock.

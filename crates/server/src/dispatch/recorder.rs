@@ -7,10 +7,11 @@ use std::sync::atomic::Ordering;
 use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_commands::{Args, Flags, Group};
+use larder_diagnostics::observers;
 use larder_engine::registry::Entry;
 
 use crate::blocking::Waiter;
-use crate::client::session::Session;
+use crate::client::session::{Session, Via};
 use crate::dispatch::lookups;
 use crate::request::Request;
 use crate::server::Server;
@@ -48,6 +49,13 @@ pub struct CompletedCommand<'r> {
 }
 
 impl CompletedCommand<'_> {
+    /// The bytes of the request as it came, in RESP.
+    fn wire_bytes(&self) -> usize {
+        let head = |length: usize| length.checked_ilog10().unwrap_or(0) as usize + "*1\r\n".len();
+        let words = self.args.all().iter().map(|word| head(word.len()) + word.len() + "\r\n".len());
+        head(self.args.len()) + words.sum::<usize>()
+    }
+
     /// The bytes of its arguments and of its reply.
     #[inline(always)]
     fn bytes(&self) -> [u64; 2] {
@@ -67,17 +75,19 @@ impl CommandRecorder<'_> {
     #[inline(always)]
     pub fn enter_inlined(&mut self, session: &Session, ran: &CompletedCommand<'_>) {
         self.stats.commands += 1;
-        if self.server.node.key_stats.hot.looks_at(self.stats.command_number()) {
+        let is_counted = !(session.is_observer || ran.entry.control.is_some())
+            || self.count_monitoring(session, ran);
+        if is_counted && self.server.node.key_stats.hot.looks_at(self.stats.command_number()) {
             self.count_keys(session, *ran);
         }
-        if let Some(stats) = self.commands.get_mut(ran.entry.number(ran.args)) {
+        if is_counted && let Some(stats) = self.commands.get_mut(ran.entry.number(ran.args)) {
             stats.note(ran.nanos, ran.failed, self.server.node.latency.is_tracking());
         }
         if ran.failed {
             self.count_error(session, ran.reply);
         }
         let [asked, answered] = ran.bytes();
-        if asked.wrapping_add(answered) >= hot_keys::LARGE_BYTES {
+        if asked.wrapping_add(answered) >= hot_keys::LARGE_BYTES && is_counted {
             self.count_large(session, *ran);
         }
         let sizes = [ran.nanos / 1000, asked, answered];
@@ -88,6 +98,22 @@ impl CommandRecorder<'_> {
         {
             self.enter_remarkable(session, *ran, sizes);
         }
+    }
+
+    /// Counts the bytes of a command that no application has sent. Returns false if it would pass for an application's request in
+    /// the statistics of commands and keys, as an observer's SCAN would.
+    #[inline(never)]
+    fn count_monitoring(&mut self, session: &Session, ran: &CompletedCommand<'_>) -> bool {
+        let is_request = observers::is_request(ran.entry.command.name);
+        if session.via == Via::Link || is_request && !session.is_observer {
+            return true;
+        }
+        self.stats.monitoring_bytes_in += ran.wire_bytes() as u64;
+        // All output of an observer is counted when it is sent.
+        if !session.is_observer {
+            self.stats.monitoring_bytes_out += ran.reply.len() as u64;
+        }
+        !is_request
     }
 
     #[cold]
@@ -161,10 +187,7 @@ impl CommandRecorder<'_> {
             None if command.rules.touches.has_shard_channels() => Slot::of_key(args.at(1)).get(),
             None => return,
         };
-        // As they came, in RESP.
-        let head = |length: usize| length.checked_ilog10().unwrap_or(0) as usize + "*1\r\n".len();
-        let words = args.all().iter().map(|word| head(word.len()) + word.len() + "\r\n".len());
-        let received = head(args.len()) + words.sum::<usize>();
+        let received = ran.wire_bytes();
         let writes = command.flags.has(Flags::WRITE) && !ran.failed;
         let copied = if writes { received * server.replication.replicas.len() } else { 0 };
         server.node.key_stats.slots.count(

@@ -230,10 +230,14 @@ impl CommandRunner<'_> {
         if self.server.cluster.is_on() {
             session.note_write(request);
         }
+        let reads = (self.stats.hits, self.stats.misses);
         let ran = match entry.command.run {
             Run::Data(_) => self.run_data(session, token, request, others.is_some()),
             Run::Control => self.run_control(session, token, request, others, start),
         };
+        if session.is_observer && entry.control.is_none() {
+            (self.stats.hits, self.stats.misses) = reads;
+        }
         if ran != Ok(false) || !wanted {
             // The reply that had their placeholders is not sent.
             session.running.omitted = Omitted::default();

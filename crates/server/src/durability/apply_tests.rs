@@ -37,6 +37,8 @@ pub(crate) const NO_MEMORY: MemoryProbe = MemoryProbe {
     set_working: |_| (),
     in_progress: || 0,
     own_in_progress: || 0,
+    observe: || (),
+    observed: |_| 0,
     allocator: "none",
     figures: AllocatorFigures::default,
     report: String::new,

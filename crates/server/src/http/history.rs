@@ -151,13 +151,14 @@ impl Recorder {
             true => server.cluster.table().nodes.len(),
             false => 1 + replication.replicas.len() + usize::from(replication.link.is_some()),
         };
+        let memory = server.note_memory();
         Sample {
             time_ms: self.step_ms,
             elapsed_ms: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1),
             replica: replication.link.is_some().into(),
             nodes: nodes as u64,
-            memory: server.note_memory() as u64,
-            uncounted: server.node.uncounted() as u64,
+            memory: memory.used as u64,
+            uncounted: memory.uncounted as u64,
             limit: server.node.config().maxmemory,
             keys: databases.map(|db| keyspace.visible_len(db).0 as u64).sum(),
             connections: server.reports.totals(server.applier_number()).0.clients.applications

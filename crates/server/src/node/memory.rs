@@ -9,7 +9,7 @@ use crate::telemetry::snapshot_memory::SnapshotMemory;
 /// How the server learns about its allocator.
 #[derive(Clone, Copy)]
 pub struct MemoryProbe {
-    /// Bytes allocated now, counted exactly.
+    /// Bytes allocated now, counted exactly, without `observed`.
     pub used: fn() -> usize,
     /// About `used` less `in_progress`, and much cheaper. Within a loop turn it sees other threads' allocations a little late.
     pub estimate: fn() -> usize,
@@ -20,6 +20,10 @@ pub struct MemoryProbe {
     pub in_progress: fn() -> usize,
     /// What the calling worker has allocated in its present turn.
     pub own_in_progress: fn() -> usize,
+    /// The calling thread only serves observers from now on, so no key is evicted for its memory.
+    pub observe: fn(),
+    /// The bytes of those threads, given an upper bound.
+    pub observed: fn(usize) -> usize,
     /// The allocator's name for INFO.
     pub allocator: &'static str,
     /// What the allocator says itself.

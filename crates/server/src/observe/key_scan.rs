@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ const REST_MAX: Duration = Duration::from_millis(250);
 const PAUSE: Duration = Duration::from_secs(3);
 /// A sample serves this long before another one is drawn.
 const SAMPLE_AGE: Duration = Duration::from_secs(3);
+/// The most memory that the scan takes beside its sample.
+const SIZES_BYTES_MAX: usize = 384 << 10;
 
 /// What the scan has found so far. It starts the scan if that is not running.
 pub fn read(server: &Server) -> Arc<Sizes> {
@@ -61,13 +64,19 @@ fn renew_sample(node: &Node) {
     };
     if is_due {
         let found = Arc::clone(&state.lock().found);
+        let bound = &node.ledger.observers.scan_bound;
+        bound.store(usize::MAX, Relaxed);
         let sample = Arc::new(key_sample::draw(&node.engine, &found.keys));
+        let bytes = sample.memory();
         let mut state = state.lock();
         (state.wants_sample, state.sample) = (false, Some((sample, Instant::now())));
+        bound.store(SIZES_BYTES_MAX + bytes, Relaxed);
     }
 }
 
 fn run(node: &Node) {
+    node.ledger.observers.scan_bound.store(SIZES_BYTES_MAX, Relaxed);
+    (node.memory.observe)();
     while let Some(sizes) = pass(node) {
         node.key_stats.big.0.lock().found = Arc::new(sizes);
         let ended = Instant::now();
@@ -86,6 +95,7 @@ fn goes_on(node: &Node, partial: Option<&Sizes>) -> bool {
     let mut state = node.key_stats.big.0.lock();
     if state.wanted.is_none_or(|wanted| wanted.elapsed() > LINGER) || node.is_stopping() {
         *state = Default::default();
+        node.ledger.observers.scan_bound.store(0, Relaxed);
         return false;
     }
     if let Some(partial) = partial.filter(|_| !state.found.is_complete) {

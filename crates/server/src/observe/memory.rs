@@ -211,7 +211,7 @@ pub const MEMORY: &[Metric] = &[
         "mem_not_counted_for_evict",
         Bytes,
         "Bytes of working memory that maxmemory does not count.",
-        |s| of(s.server.node.uncounted()),
+        |s| of(s.memory.uncounted),
     ),
     Metric::gauge(
         "snapshot_memory_limit",

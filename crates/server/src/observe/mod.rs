@@ -58,13 +58,14 @@ use crate::telemetry::stats::CommandStats;
 impl Server {
     /// Notes how much memory is used: the most, and what it was when the server had just started. Returns
     /// what it is now.
-    pub fn note_memory(&self) -> usize {
-        let used = (self.node.memory.used)();
+    pub fn note_memory(&self) -> snapshot::MemoryUse {
+        let observed = self.node.observed();
+        let used = (self.node.memory.used)() + observed;
         self.memory_marks.peak.fetch_max(used, Ordering::Relaxed);
         // Only the first call of all finds nothing there.
         let first = Ordering::Relaxed;
         let _ = self.memory_marks.at_start.compare_exchange(0, used, first, Ordering::Relaxed);
-        used
+        snapshot::MemoryUse { used, uncounted: self.node.uncounted() + observed }
     }
 
     /// Notes what saves cost; to be called ten times a second.

@@ -86,8 +86,8 @@ pub fn since_reset(server: &Server) -> Sample {
         evictions: stats.evicted,
         errors: stats.errors.saturating_sub(errors("MOVED") + errors("ASK") + expected_errors),
         oom_errors: errors("OOM"),
-        received: stats.bytes_in.saturating_sub(stats.link_bytes_in),
-        sent: stats.bytes_out.saturating_sub(stats.link_bytes_out),
+        received: stats.bytes_in.saturating_sub(stats.link_bytes_in + stats.monitoring_bytes_in),
+        sent: stats.bytes_out.saturating_sub(stats.link_bytes_out + stats.monitoring_bytes_out),
         latency,
         ..Sample::default()
     }

@@ -53,11 +53,22 @@ pub struct Snapshot<'s> {
     pub databases: Vec<(DbIndex, usize, usize)>,
 }
 
+/// The memory of a server at one moment.
+#[derive(Clone, Copy)]
+pub struct MemoryUse {
+    /// All allocated bytes.
+    pub used: usize,
+    /// The part that `maxmemory` does not count.
+    pub uncounted: usize,
+}
+
 /// Where memory is.
 #[derive(Debug)]
 pub struct Memory {
     /// Allocated, as we count.
     pub used: usize,
+    /// The part of that which `maxmemory` does not count.
+    pub uncounted: usize,
     /// The most that was allocated when somebody looked, at least ten times a second.
     pub peak: usize,
     /// Allocated when the server had just started.
@@ -110,7 +121,8 @@ pub fn ratio(a: usize, b: usize) -> f64 {
     if b == 0 { 0.0 } else { a as f64 / b as f64 }
 }
 
-const OTHER_ACCOUNTS: [Account; 9] = [
+const OTHER_ACCOUNTS: [Account; 10] = [
+    Account::Observers,
     Account::Transit,
     Account::Workers,
     Account::Tracking,
@@ -140,7 +152,7 @@ impl<'s> Snapshot<'s> {
         server.node.engine.journal.trim();
         server.review_working_memory();
         // The snapshot's own allocations are gone when its reader sees the figure.
-        let used = server.note_memory();
+        let in_use = server.note_memory();
         let (totals, replicated) = server.reports.totals(server.applier_number());
         let Totals { stats, clients, rates, largest_turn } = totals;
         let databases: Vec<_> = (0..=u8::MAX)
@@ -165,7 +177,7 @@ impl<'s> Snapshot<'s> {
             commands: OnceCell::new(),
             replication: OnceCell::new(),
             clients,
-            memory: memory(server, used, &databases, clients.bytes),
+            memory: memory(server, in_use, &databases, clients.bytes),
             process: OnceCell::new(),
             compression: OnceCell::new(),
             cpu: OnceCell::new(),
@@ -217,7 +229,7 @@ impl<'s> Snapshot<'s> {
 
 fn memory(
     server: &Server,
-    used: usize,
+    MemoryUse { used, uncounted }: MemoryUse,
     databases: &[(DbIndex, usize, usize)],
     clients: usize,
 ) -> Memory {
@@ -239,5 +251,16 @@ fn memory(
     // Accounts are estimates, and some buffers existed at the start.
     let other_working = accounts.sum::<usize>().min(used.saturating_sub(known));
     let overhead = known + other_working;
-    Memory { used, peak, startup, overhead, tables, backlog, for_replicas, for_aof, other_working }
+    Memory {
+        used,
+        uncounted,
+        peak,
+        startup,
+        overhead,
+        tables,
+        backlog,
+        for_replicas,
+        for_aof,
+        other_working,
+    }
 }

@@ -97,6 +97,12 @@ pub const WORKING_MEMORY: &[Metric] = &[
         |s| of(s, Account::KeyHistory),
     ),
     Metric::gauge(
+        "mem_working_observers",
+        Bytes,
+        "Bytes of the HTTP port, and of the samples behind the status page and KEYSTATS.",
+        |s| of(s, Account::Observers),
+    ),
+    Metric::gauge(
         "mem_working_changed_keys",
         Bytes,
         "Bytes of the list of changed keys for replicas.",

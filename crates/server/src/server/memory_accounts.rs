@@ -52,6 +52,14 @@ impl Server {
         if let Some(cursors) = self.search.cursors().try_lock() {
             ledger.set(Account::Cursors, cursors.bytes());
         }
+        if let Some(charts) = self.history.try_lock() {
+            let named = engine.keyspace.history().named.memory();
+            let samples = charts.memory() + node.key_stats.events.memory() + named;
+            if ledger.observers.samples.load(Relaxed) != samples {
+                ledger.observers.samples.store(samples, Relaxed);
+            }
+        }
+        ledger.set(Account::Observers, node.observed() + ledger.observers.samples.load(Relaxed));
         let kept = node.messages_bytes.load(Relaxed);
         ledger.set(Account::Transit, node.mail_bytes() + self.cluster.queued_bytes() + kept);
         ledger.set(Account::Tracking, tracking);

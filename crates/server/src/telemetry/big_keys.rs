@@ -44,6 +44,14 @@ pub struct Sample {
     pub prefixes: SharedPrefixes,
 }
 
+impl Sample {
+    /// About the bytes that its keys take.
+    pub fn memory(&self) -> usize {
+        let names: usize = self.keys.iter().chain(&self.large).map(|key| key.name.capacity()).sum();
+        names + (self.keys.capacity() + self.large.capacity()) * size_of::<SampledKey>()
+    }
+}
+
 /// A key of a [`Sample`].
 pub struct SampledKey {
     /// Its database.

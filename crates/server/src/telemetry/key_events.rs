@@ -2,7 +2,7 @@
 //! key prefix. Nothing is recorded unless somebody has asked within the last minute.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use larder_store::DbIndex;
@@ -57,6 +57,8 @@ pub struct Recent {
 pub struct KeyEvents {
     is_on: AtomicBool,
     log: Mutex<Option<Log>>,
+    /// The memory of the log at the last tick.
+    bytes: AtomicUsize,
 }
 
 struct Log {
@@ -78,6 +80,11 @@ impl KeyEvents {
     #[inline]
     pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// About the bytes that the events take.
+    pub fn memory(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
     }
 
     /// Records a sampled read that stands for `weight` reads.
@@ -119,6 +126,7 @@ impl KeyEvents {
         let mut log = self.log.lock();
         log.take_if(|log| now.saturating_duration_since(log.wanted) > LINGER);
         self.is_on.store(log.is_some(), Ordering::Relaxed);
+        self.bytes.store(log.as_ref().map_or(0, Log::memory), Ordering::Relaxed);
         if let Some(log) = &mut *log {
             let count = log.evictions - std::mem::replace(&mut log.evictions_before, log.evictions);
             (log.shift, log.samples) = ((count / (EVICTION_SAMPLES_MAX / 4)).max(1).ilog2(), 0);
@@ -138,6 +146,11 @@ impl Log {
             evictions_before: 0,
             samples: 0,
         }
+    }
+
+    fn memory(&self) -> usize {
+        let names: usize = self.events.iter().map(|event| event.name.capacity()).sum();
+        names + self.events.capacity() * size_of::<Event>()
     }
 
     fn push(&mut self, db: DbIndex, name: &[u8], kind: Kind, weight: u64) {

@@ -40,6 +40,8 @@ counters! {
     bytes_out: "Bytes written.",
     link_bytes_in: "Bytes read from forwarding links, which the entry node has counted too.",
     link_bytes_out: "Bytes written to forwarding links.",
+    monitoring_bytes_in: "Bytes of the requests of observers, monitoring tools and other nodes.",
+    monitoring_bytes_out: "Bytes of the replies to those.",
     reads: "Times that a connection was read.",
     writes: "Times that a connection was written.",
     hits: "Reads that found a key.",

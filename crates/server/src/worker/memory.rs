@@ -54,6 +54,8 @@ pub(super) struct MemoryQueue {
     charged_at: Option<Millis>,
     /// The time that all its turns had taken when it last checked the resident memory.
     checked_nanos: u64,
+    /// The changes by its clients that the ledger knows of.
+    writes: u64,
 }
 
 impl MemoryQueue {
@@ -219,6 +221,10 @@ impl Worker {
                 reclaiming::assist(node, self.now);
             }
             self.charge_buffers();
+            let writes = state.stats.dirty.wrapping_sub(state.stats.dirty_by_expiry);
+            if std::mem::replace(&mut self.queues.memory.writes, writes) != writes {
+                self.server.node.ledger.note_writes(self.now);
+            }
         }
         (self.server.node.memory.set_working)(false);
     }
@@ -239,6 +245,9 @@ impl Worker {
         }
         if self.number == 0 {
             self.server.review_working_memory();
+            if self.server.node.memory_excess() == 0 {
+                self.server.node.ledger.rest(self.now);
+            }
         }
         self.charge_buffers();
         let ledger = &self.server.node.ledger;

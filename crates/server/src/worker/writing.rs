@@ -250,6 +250,8 @@ impl Worker {
         stats.bytes_out += count as u64;
         if client.session.via == Via::Link {
             stats.link_bytes_out += count as u64;
+        } else if client.session.is_observer {
+            stats.monitoring_bytes_out += count as u64;
         }
         stats.writes += 1;
         if count > 0 {

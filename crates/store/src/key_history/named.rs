@@ -1,8 +1,8 @@
 //! A sample of the latest misses with their causes and the names of their keys, from which the status page computes the causes by key
 //! prefix. No name is held unless somebody has asked within the last minute.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
@@ -43,6 +43,8 @@ pub struct NamedMisses {
     /// A lighter miss is taken only by chance, and then gets this weight. 0 while nobody asks.
     weight_min: AtomicU64,
     sample: Mutex<Sample>,
+    /// The memory of the sample when it was last read.
+    bytes: AtomicUsize,
 }
 
 /// Makes room for further misses without changing the expected sums. Returns the new least weight.
@@ -94,10 +96,17 @@ impl NamedMisses {
             let mut sample = self.sample.lock();
             (sample.asked, sample.now) = (now, now);
             self.weight_min.fetch_max(1, Relaxed);
+            let names: usize = sample.misses.iter().map(|miss| miss.name.len()).sum();
+            self.bytes.store(names + sample.misses.capacity() * size_of::<NamedMiss>(), Relaxed);
             if count == 0 { Vec::new() } else { sample.misses.clone() }
         };
         thin_out(&mut misses, count, 1);
         misses
+    }
+
+    /// About the bytes that it takes.
+    pub fn memory(&self) -> usize {
+        self.bytes.load(Relaxed)
     }
 
     pub(super) fn review(&self, now: Millis) {
@@ -105,6 +114,7 @@ impl NamedMisses {
         if now.since(sample.asked).saturating_abs() > LINGER_MS {
             *sample = Sample::default();
             self.weight_min.store(0, Relaxed);
+            self.bytes.store(0, Relaxed);
             return;
         }
         sample.now = now;

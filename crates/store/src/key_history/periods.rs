@@ -20,6 +20,8 @@ pub(super) struct Mass {
     pub db: DbIndex,
     pub reason: Reason,
     pub author: Author,
+    /// Its first step.
+    pub began: Stamp,
     /// Its last step.
     pub stamp: Stamp,
 }
@@ -85,14 +87,14 @@ impl Periods {
         self.mass_removals = VecDeque::new();
     }
 
-    pub fn add(&mut self, mass: Mass) {
+    pub fn add(&mut self, mut mass: Mass) {
         let is_earlier_step = |(old, slots): &(Mass, Arc<SlotSet>)| {
             (old.db, old.reason, old.author) == (mass.db, mass.reason, mass.author)
                 && mass.stamp.time().since(old.stamp.time()) <= STEP_MS
                 && Arc::ptr_eq(slots, &self.served)
         };
         if let Some(at) = self.mass_removals.iter().rposition(is_earlier_step) {
-            self.mass_removals.remove(at);
+            mass.began = self.mass_removals.remove(at).map_or(mass.began, |(old, _)| old.began);
         } else if self.mass_removals.len() == MASS_REMOVALS_MAX
             && let Some((oldest, _)) = self.mass_removals.pop_front()
         {

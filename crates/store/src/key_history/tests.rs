@@ -89,6 +89,17 @@ fn deletions_and_kept_keys_outlast_an_hour_of_evictions_and_a_large_invalidation
 }
 
 #[test]
+fn an_invalidation_is_a_possible_cause_for_all_its_keys_and_few_others() {
+    for (count, others_max) in [(900, 1), (40_000, 30), (500_000, 1000)] {
+        let history = history(0);
+        invalidate(&history, 0..count, Millis(START + 1));
+        let is_possible = |key: &u64| !ask(&history, *key).mass_removals.is_empty();
+        assert!((0..count).step_by(97).all(|key| is_possible(&key)));
+        assert!((count..count + 1000).filter(is_possible).count() <= others_max, "{count}");
+    }
+}
+
+#[test]
 fn an_answer_is_never_wrong() {
     let (history, mut rng) = (history(0), Rng::new(1));
     // The removals of each key: the step, the reason, and the client's number.

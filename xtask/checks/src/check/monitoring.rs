@@ -9,7 +9,8 @@ use larder_testing::{Folder, free_ports};
 
 use crate::foreign;
 
-const PARTS: [&str; 4] = ["prometheus", "page", "logins", "incidents"];
+const PARTS: [&str; 8] =
+    ["prometheus", "page", "overview", "keys", "logins", "deployments", "incidents", "failovers"];
 /// Six client ports, six HTTP ports, and that of Prometheus.
 const PORTS: u16 = 13;
 
