@@ -251,7 +251,7 @@ repl-diskless-sync: {"pattern":"yes|no"}
 repl-diskless-sync-delay: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 repl-diskless-sync-max-replicas: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 repl-diskless-load: {"pattern":"disabled|on-empty-db|swapdb|flush-before-load|flushdb"}
-repl-compression: {"pattern":"no|yes|lz4|zstd"}
+repl-compression: {"pattern":"no|yes|lz4|zstd|0"}
 dual-channel-replication-enabled: {"pattern":"yes|no"}
 repl-timeout: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 repl-ping-slave-period: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
@@ -354,20 +354,32 @@ aof-load-corrupt-tail-max-size: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]
 array-slice-size: {"pattern":"-?[0-9]+","range":["256","65536"]}
 array-sparse-kmax: {"pattern":"-?[0-9]+","range":["0","256"]}
 array-sparse-kmin: {"pattern":"-?[0-9]+","range":["0","256"]}
+backupdirname: {"fileOnly":true}
+backup-sealed-ttl: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
+cluster-bus-port-protected-mode: {"pattern":"yes|no"}
 cluster-compatibility-sample-ratio: {"pattern":"-?[0-9]+","range":["0","100"]}
 cluster-slot-migration-handoff-max-lag-bytes: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
 cluster-slot-migration-write-pause-timeout: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 cluster-slot-migration-sync-buffer-drain-timeout: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 cluster-slot-migration-max-archived-tasks: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
+hash-min-template-entries: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
+hash-max-template-entries: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
+hash-rdb-load-min-template-entries: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
+hash-rdb-load-max-template-entries: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
+hash-rdb-load-template-disassembly-threshold: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 key-memory-histograms: {"pattern":"yes|no"}
 lazyexpire-nested-arbitrary-keys: {"pattern":"yes|no"}
 lookahead: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
+off-cpu-tracking: {"pattern":"yes|no"}
+preload-file: {"fileOnly":true}
+repl-compression-max-latency: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 repl-rdb-channel: {"pattern":"yes|no"}
 replica-full-sync-buffer-limit: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
 slowlog-entry-max-argc: {"pattern":"-?[0-9]+","range":["2","2147483647"]}
 slowlog-entry-max-string-len: {"pattern":"-?[0-9]+","range":["1","9223372036854775807"]}
 stream-idmp-duration: {"pattern":"-?[0-9]+","range":["1","86400"]}
 stream-idmp-maxsize: {"pattern":"-?[0-9]+","range":["1","10000"]}
+tls-expected-peer-name: {}
 tls-groups: {}
 vset-force-single-threaded-execution: {"pattern":"yes|no"}
 forkless-infrastructure-enabled: {"pattern":"yes|no"}
