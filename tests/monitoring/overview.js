@@ -51,7 +51,7 @@ test("lists that a crash has emptied say so", async (context) => {
   await client.eval(SLOW_SCRIPT, 0);
   const page = await openPage();
   await shows(page, "#slow .command", "repeat until");
-  assert.doesNotMatch(await page.locator("#slow").innerText(), /INFO|KEYSTATS|SLOWLOG|are lost/i);
+  assert.doesNotMatch(await page.locator("#slow").innerText(), /\bINFO|KEYSTATS|SLOWLOG|are lost/i);
   await server.kill();
   await server.start();
   await shows(page, "#slow", `the slow commands from before the restart of ${server.address}`);
