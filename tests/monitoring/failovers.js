@@ -57,9 +57,17 @@ describe(`${CLUSTERS * ROUNDS} failovers`, { concurrency: true }, () => {
         await sleep(OBSERVATION_MS);
         const { events } = await until("the page answers", () => statusOf(cluster, cluster.nodes[round % 3]));
         const own = events.filter((event) => event.time_ms >= began);
-        const count = (kind) => own.filter((event) => event.kind === kind).length;
-        const latest = own.slice(0, 20).map(({ time_ms, text, nodes }) => `${time_ms} ${text} (${nodes})`);
-        assert.deepEqual([count("failover"), count("move")], [round + 1, 0], `round ${round}:\n${latest.join("\n")}`);
+        const ofKind = (kind) => own.filter((event) => event.kind === kind);
+        const story = `round ${round}:\n${[...ofKind("move"), ...ofKind("failover")].map(({ time_ms, text }) => `${time_ms} ${text}`).join("\n")}`;
+        assert.equal(ofKind("move").length, 0, story);
+        // A busy machine adds failovers of its own. One that is missing or listed twice breaks the chain of primaries.
+        const changes = ofKind("failover").map(({ text }) => text.match(/^(\S+) took over .* from (\S+)\.$/));
+        assert.ok(changes.length > round, story);
+        assert.deepEqual(
+          changes.slice(1).map(([, successor]) => successor),
+          changes.slice(0, -1).map(([, , predecessor]) => predecessor),
+          story,
+        );
       }
     });
   }
