@@ -68,8 +68,10 @@ mod migrate;
 mod mixed;
 #[cfg(debug_assertions)]
 mod module_types;
+mod newer_peers;
 mod no_loss;
 mod no_loss_restarts;
+mod observers;
 mod old_peers;
 mod operating;
 mod operating_advice;

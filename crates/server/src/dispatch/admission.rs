@@ -82,7 +82,7 @@ impl CommandRunner<'_> {
                 verdict = place;
                 // The node that runs the request checks its own state, but it cannot know of this session's transaction.
                 if matches!(verdict, Verdict::Forwarded | Verdict::Deferred)
-                    && gates::check_transaction(session, request.entry).is_ok()
+                    && gates::check_transaction(session, request.entry, request.args).is_ok()
                 {
                     break;
                 }
@@ -246,7 +246,7 @@ impl Gate {
                 gates::check_settings(server, entry, args)?;
             }
             Gate::Monitor => gates::check_monitor(session, entry, args)?,
-            Gate::Transaction => gates::check_transaction(session, entry)?,
+            Gate::Transaction => gates::check_transaction(session, entry, args)?,
             Gate::Order => {
                 if server.node.engine.restrictions.has(Restriction::Departed) {
                     order::check(&server.node, session, request)?;
@@ -304,7 +304,8 @@ impl Gate {
                     Opening::ReadsAndWrites
                 }
             }
-            Gate::Monitor => Opening::unless(session.modes.monitor),
+            // Only the usual path leaves the reads of an observer out of the hit ratio.
+            Gate::Monitor => Opening::unless(session.modes.monitor || session.is_observer),
             Gate::Transaction => Opening::unless(session.multi.is_some()),
             Gate::Order => Opening::unless(restrictions.has_any([Restriction::Departed])),
             // Only the usual path releases what a parked request holds. A short path declines a cold key under its lock.
