@@ -12,9 +12,9 @@ use larder_testing::{Peer, checks_timing};
 
 use self::site::Shape::{Cluster, Keepers, Pair, Watched};
 use self::site::Step::{
-    Demoted, Join, Kill, Move, Override, Reads, Rewind, Rotate, Send, Start, Synced, Wipe, Writes,
+    Join, Kill, Move, Override, Reads, Rewind, Rotate, Send, Start, Synced, Wipe, Writes,
 };
-use self::site::{Product, Shape, Site, Step};
+use self::site::{Shape, Step};
 use crate::foreign;
 
 const DELAY_MAX: Duration = Duration::from_secs(5);
@@ -23,7 +23,7 @@ const PROMOTE: &str = "REPLICAOF NO ONE";
 const MEET_FIRST: &str = "CLUSTER MEET 127.0.0.1 @0";
 
 /// The primaries have the first numbers, and the key of the application belongs to node 0.
-const DISASTERS: [(&str, Shape, &[Step]); 18] = [
+const DISASTERS: [(&str, Shape, &[Step]); 19] = [
     ("power-cut", Cluster(3, 0), &[Kill(&[0, 1, 2]), Start(&[0, 1, 2]), Writes(0)]),
     (
         "only-the-replica-returns",
@@ -83,7 +83,8 @@ const DISASTERS: [(&str, Shape, &[Step]); 18] = [
             Writes(3),
         ],
     ),
-    ("most-keepers-lost", Keepers, &[Kill(&[0, 1, 2]), Start(&[2]), Override(2), Writes(2)]),
+    ("power-cut-with-keepers", Keepers(3, 0), &[Kill(&[0, 1, 2]), Start(&[0, 1, 2]), Writes(0)]),
+    ("most-keepers-lost", Keepers(1, 2), &[Kill(&[0, 1, 2]), Start(&[2]), Override(2), Writes(2)]),
     (
         "replica-restarts-alone",
         Pair,
@@ -124,7 +125,7 @@ const DISASTERS: [(&str, Shape, &[Step]); 18] = [
     (
         "sentinel-primary-misses-rotation",
         Watched,
-        &[Kill(&[0]), Writes(1), Rotate(1), Start(&[0]), Demoted(0), Reads(0)],
+        &[Kill(&[0]), Writes(1), Rotate(1), Start(&[0]), Synced(0), Reads(0)],
     ),
     (
         "sentinel-primary-returns-empty",
@@ -149,12 +150,11 @@ pub fn run(args: &Args) -> Result<()> {
     for (name, shape, steps) in
         DISASTERS.iter().filter(|(name, ..)| is_chosen(&args.disasters, name))
     {
-        let play = |product: Product, program: &str| {
-            let site = Site::start(product, program, *shape, &valkey);
-            site.and_then(|mut site| site.play(steps))
-                .with_context(|| format!("{name} on {product:?}"))
+        let play = |server: &str| {
+            site::play(server, [&larder, &valkey], *shape, steps)
+                .with_context(|| format!("{name} on {server}"))
         };
-        let (theirs, ours) = (play(Product::Valkey, &valkey)?, play(Product::Larder, &larder)?);
+        let (theirs, ours) = (play(&valkey)?, play(&larder)?);
         println!("{name:36} {:8.1} {:8.1}", theirs.as_secs_f64(), ours.as_secs_f64());
         ensure!(!checks_timing() || ours <= theirs + DELAY_MAX, "{name}: Larder serves too late");
     }

@@ -51,11 +51,11 @@ pub fn run(args: &Args) -> Result<()> {
         let mut recipe = Recipe {
             // No node fails, so a failover would only mean that the machine is busy.
             options: "cluster-node-timeout 5000".to_owned(),
-            peers: peers.clone(),
             kills_tools: args.kills,
             seed,
             ..Recipe::deployed(&args.subject.tested(), "operate")
         };
+        recipe.servers.extend_from_slice(&peers);
         if !peers.is_empty() {
             // Keepers, the proxy and the files of `init` need Larder on every node.
             recipe.features = Features::named(&[THREE_SHARDS, VOTES, ONE_PASSWORD]);
@@ -87,7 +87,7 @@ fn life(world: &mut World, keys: usize) -> Result<()> {
     let backup = format!("cluster backup {} backup", world.address(HOME));
     round.work(world, "backup", false, |world| world.tool(&backup).map(drop))?;
     let before = world.settle()?;
-    world.recipe.peers.clear();
+    world.recipe.servers.truncate(1);
     world.form_cluster(4, 0)?;
     world.tool(&format!("cluster restore {} backup", world.address(HOME)))?;
     let stray = world.settle()?.into_keys().find(|key| !before.contains_key(key));
@@ -162,7 +162,7 @@ fn require_healthy(world: &mut World, size: &str) -> Result<()> {
     let run = world.try_tool(&format!("cluster status localhost:{}", world.ports(HOME)[0]))?;
     // Other servers may have no zones, and the planner then cannot keep the rest apart.
     let is_fine =
-        run.is_success || !world.recipe.peers.is_empty() && run.output.contains("at risk");
+        run.is_success || world.recipe.servers.len() > 1 && run.output.contains("at risk");
     ensure!(
         is_fine && run.output.contains(size),
         "not a healthy cluster of {size}:\n{}",

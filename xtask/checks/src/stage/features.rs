@@ -51,6 +51,8 @@ pub const OVERFLOW: &str = "overflow-to-disk";
 pub const FOLLOW_PRIMARY: &str = "follow-primary";
 /// The files of `larder init`, with their users, TLS and options.
 pub const INIT_FILES: &str = "init-files";
+/// With those files, the forwarding, reader and Sentinel ports have no TLS, as after `init --plain-clients`.
+pub const PLAIN_CLIENTS: &str = "plain-clients";
 /// One password for everybody, which Redis and Valkey understand too.
 pub const ONE_PASSWORD: &str = "one-password";
 
@@ -115,7 +117,11 @@ pub const FEATURES: &[Feature] = &[
 ];
 
 /// The features that only fixed rounds have. Each settles what several groups above choose one by one.
-const PRESETS: &[Feature] = &[feature(INIT_FILES, "users", ""), feature(ONE_PASSWORD, "users", "")];
+const PRESETS: &[Feature] = &[
+    feature(INIT_FILES, "users", ""),
+    feature(ONE_PASSWORD, "users", ""),
+    feature(PLAIN_CLIENTS, "tls", ""),
+];
 
 const fn feature(name: &'static str, group: &'static str, options: &'static str) -> Feature {
     Feature { row: Row { name, needs: &[] }, group, options }

@@ -14,7 +14,9 @@ const RESERVED_NODES: usize = 2;
 impl World {
     /// Starts the home site and its entrance, and waits until it is whole.
     pub fn form(&mut self) -> Result<()> {
-        if self.features.has(ONE_SHARD) {
+        if let Some((shards, replicas)) = self.recipe.shape {
+            self.form_cluster(shards, replicas)
+        } else if self.features.has(ONE_SHARD) {
             self.form_cluster(1, 2)
         } else if self.is_cluster(HOME) {
             self.form_cluster(3, 1)
@@ -23,6 +25,21 @@ impl World {
             self.appoint(primary)?;
             self.heal().map(drop)
         }
+    }
+
+    /// The nodes of the home site: the primaries in the order of their slots, and then their replicas in the same order.
+    pub fn nodes_in_order(&mut self) -> Result<Vec<u16>> {
+        let mut shards = self.heal()?;
+        if self.is_cluster(HOME) {
+            let ranges = self.ask(self.ports(HOME)[0], "CLUSTER SLOTS")?;
+            shards.sort_by_key(|shard| {
+                let own =
+                    ranges.array().iter().filter(|it| it[2][1].number::<u16>() == shard.primary);
+                own.map(|it| it[0].number::<u16>()).min()
+            });
+        }
+        let replicas = shards.iter().flat_map(|shard| shard.replicas.clone());
+        Ok(shards.iter().map(|shard| shard.primary).chain(replicas).collect())
     }
 
     /// Makes the home site a new cluster of this shape. Its former nodes end.

@@ -8,7 +8,9 @@ use std::process::{Command, ExitStatus};
 use anyhow::{Context, Result};
 use larder_testing::{Server, free_ports};
 
-use super::features::{FULL, Features, INIT_FILES, MAXMEMORY, ONE_PASSWORD, TLS, USERS};
+use super::features::{
+    FULL, Features, INIT_FILES, MAXMEMORY, ONE_PASSWORD, PLAIN_CLIENTS, TLS, USERS,
+};
 use super::profile;
 use super::recipe::Recipe;
 use super::shared::{NODE_TIMEOUT, PASSWORD, Port};
@@ -98,6 +100,7 @@ impl Node {
                 ("reader", Port::Reader, *is_cluster),
                 ("sentinel", Port::Sentinel, *is_cluster),
             ];
+            let tls = if features.has(PLAIN_CLIENTS) { "" } else { tls };
             for (name, port, _) in further.into_iter().filter(|(.., is_open)| *is_open) {
                 lines.push(format!("{name}-{tls}port {}", port.of(self.port)));
             }

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
+use super::features::PLAIN_CLIENTS;
 use super::recipe::Recipe;
 use super::shared::PASSWORD;
 
@@ -20,6 +21,7 @@ pub fn write(recipe: &Recipe, app_password: &str) -> Result<()> {
     let init = || {
         let mut command = Command::new(&recipe.subject);
         command.args(["init", PROFILE, "--bind-own-address", "--backups", "no", "127.0.0.1=zone"]);
+        command.args(recipe.features.has(PLAIN_CLIENTS).then_some("--plain-clients"));
         let output = command.current_dir(&recipe.folder).output()?;
         ensure!(output.status.success(), "init: {}", String::from_utf8_lossy(&output.stderr));
         Ok(())

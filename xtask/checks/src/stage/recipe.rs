@@ -25,11 +25,13 @@ pub struct Recipe {
     /// The folder for all files and logs.
     pub folder: PathBuf,
     pub features: Features,
+    /// The number of shards and of replicas in each, if the cluster differs from that of its feature.
+    pub shape: Option<(usize, usize)>,
     pub route: Route,
     /// Lines for the configuration file of every node. Those of the features override them.
     pub options: String,
-    /// Other servers, such as Valkey, that take turns with the subject as nodes.
-    pub peers: Vec<String>,
+    /// The programs that take turns as nodes, such as the subject and Valkey. The tools are always the subject's.
+    pub servers: Vec<String>,
     /// The nodes are put into so many zones in turn; 0 for none.
     pub zones: usize,
     /// How often a tool may run before its failure is a finding.
@@ -55,9 +57,10 @@ impl Recipe {
             subject: subject.to_owned(),
             folder: foreign::built(&format!("stage/{name}-{}", std::process::id())).into(),
             features: Features::named(&[THREE_SHARDS, INIT_FILES]),
+            shape: None,
             route: Route::Proxy,
             options: String::new(),
-            peers: Vec::new(),
+            servers: vec![subject.to_owned()],
             zones: 3,
             tool_attempts: 1,
             kills_tools: false,

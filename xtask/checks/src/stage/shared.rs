@@ -12,7 +12,7 @@ use larder_checks::transport;
 use larder_net::{KeyFile, TlsConfig};
 use larder_testing::{Client, Patience, free_ports};
 
-use super::features::{INIT_FILES, ONE_PASSWORD, TLS, USERS};
+use super::features::{INIT_FILES, ONE_PASSWORD, PLAIN_CLIENTS, TLS, USERS};
 use super::profile::{self, PROFILE};
 use super::recipe::Recipe;
 
@@ -95,6 +95,7 @@ pub struct State {
 /// The shared surroundings of a round.
 pub struct Stage {
     pub tls: Option<TlsConfig>,
+    has_plain_clients: bool,
     pub has_users: bool,
     /// The user with all rights.
     pub operator: &'static str,
@@ -139,6 +140,7 @@ impl Stage {
         };
         Ok(Stage {
             tls: tls.transpose().map_err(|error| anyhow!(error))?,
+            has_plain_clients: features.has(PLAIN_CLIENTS),
             has_users: features.has_any(&[INIT_FILES, USERS, ONE_PASSWORD]),
             operator: if features.has(ONE_PASSWORD) { "default" } else { "larder" },
             app_user: if features.has(USERS) { "app" } else { "default" },
@@ -182,7 +184,9 @@ impl Stage {
     /// Connects without logging in.
     pub fn open(&self, node: u16, port: Port) -> Result<Client> {
         if port != Port::Entrance {
-            return Ok(transport::connect(port.of(node), self.tls.as_ref(), self.patience)?);
+            let is_plain = self.has_plain_clients && !matches!(port, Port::Usual | Port::Http);
+            let tls = self.tls.as_ref().filter(|_| !is_plain);
+            return Ok(transport::connect(port.of(node), tls, self.patience)?);
         }
         let is_abroad = self.state().sites[ABROAD..].iter().any(|site| site.nodes.contains(&node));
         if is_abroad {

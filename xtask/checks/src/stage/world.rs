@@ -202,23 +202,29 @@ impl World {
         }
         let next_port = |_| self.reserved_ports.pop().unwrap_or_else(Node::free_ports);
         let ports: Vec<u16> = (0..count).map(next_port).collect();
+        for port in &ports {
+            let number = self.sites[site].len();
+            let program = &self.recipe.servers[number % self.recipe.servers.len()];
+            let mut node = Node::new(&self.recipe, *port);
+            node.program.clone_from(program);
+            node.zone = number.checked_rem(self.recipe.zones);
+            self.sites[site].push(node);
+        }
+        ports.iter().try_for_each(|port| self.configure(site, *port, app_password))?;
+        self.start(&ports)?;
+        Ok(ports)
+    }
+
+    /// Writes a node's configuration for its next start, in place of whatever CONFIG REWRITE has left.
+    pub fn configure(&self, site: usize, port: u16, app_password: &str) -> Result<()> {
         let surroundings = Surroundings {
             features: &self.features,
             is_cluster: self.is_cluster(site),
             app_password,
-            seeds: &addresses(&[self.ports(site), ports.clone()].concat(), " "),
+            seeds: &addresses(&self.ports(site), " "),
         };
-        let programs = [std::slice::from_ref(&self.recipe.subject), &self.recipe.peers].concat();
-        for port in &ports {
-            let number = self.sites[site].len();
-            let mut node = Node::new(&self.recipe, *port);
-            node.program.clone_from(&programs[number % programs.len()]);
-            node.zone = number.checked_rem(self.recipe.zones);
-            node.configure(&self.recipe, &surroundings)?;
-            self.sites[site].push(node);
-        }
-        self.start(&ports)?;
-        Ok(ports)
+        let node = self.sites[site].iter().find(|node| node.port == port);
+        node.context("no such node")?.configure(&self.recipe, &surroundings)
     }
 
     /// Ends a node for good.
