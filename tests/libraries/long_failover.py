@@ -1,16 +1,16 @@
 """Cluster clients get no stale value while a no-loss cluster moves slots and loses a primary, and failed invalidations are not lost."""
 
-import os
 import random
-import signal
-import subprocess
 import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from stage import PATIENCE, Server, reserve_port, until, worker
+from clusters import Node
+from stage import PATIENCE, new_cluster, until, worker
 
 KEYS = 20
+# A key in slot 0.
+FIRST_SLOT = "06S"
 # The cluster client of node-redis 5.9 keeps waiting for a crashed primary.
 KINDS = ["threads", "asyncio", "ioredis", "node-redis-6"]
 
@@ -65,56 +65,39 @@ class Writer:
             if self.draw.random() < 0.3:
                 self.read(key)
 
-    def has_old_values(self, node: Server) -> bool:
+    def has_old_values(self, node: Node) -> bool:
         values = (node.ask("CACHE.GET", f"{self.worker.name}:{key}", "LEASE", 0)[1] for key in range(len(self.rows)))
         return any(value is not None and int(value) != row for value, row in zip(values, self.rows))
 
 
 class Failover(unittest.TestCase):
     def test_writers_that_never_repeat_leave_no_old_value(self) -> None:
-        forwarding = [reserve_port() for _ in range(3)]
-        options = ["--cluster-enabled", "yes", "--cluster-node-timeout", 3000, "--appendonly", "yes", "--forward-follow-primary", "no"]
-        nodes = [Server(*options, "--cluster-port", reserve_port(), "--forward-port", port) for port in forwarding]
-        create = [os.environ["LARDER"], "cluster", "create", "--no-loss", "--replicas", "2", "--allow-risk", "--yes"]
-        subprocess.run(create + [f"127.0.0.1:{node.port}" for node in nodes], check=True, stdout=subprocess.DEVNULL)
-
-        def primary(among: list[Server] = nodes) -> Server | None:
-            return next((it for it in among if it.client.info("replication")["role"] == "master"), None)
-
-        def is_whole() -> bool:
-            return sorted(it.client.info("replication").get("master_link_status", "") for it in nodes) == ["", "up", "up"]
-
-        writers, stop = [Writer(kind, forwarding[seed % 3], seed) for seed, kind in enumerate(KINDS)], threading.Event()
+        options = ["cluster-node-timeout 3000", "appendonly yes", "forward-follow-primary no"]
+        cluster = new_cluster(1, 2, *options, features=["no-loss"])
+        writers, stop = [Writer(kind, cluster.nodes[seed % 3].forwarding, seed) for seed, kind in enumerate(KINDS)], threading.Event()
         with ThreadPoolExecutor(len(writers)) as pool:
             runs = [pool.submit(it.run, stop) for it in writers]
             try:
                 for is_crash in [False, True, False]:
                     goals = [it.writes + KEYS for it in writers]
-                    until(lambda goals=goals: is_whole() and all(it.writes >= goal or run.done() for it, goal, run in zip(writers, goals, runs)))
-                    old = primary()
-                    old.kill() if is_crash else old.process.send_signal(signal.SIGSTOP)
-                    until(lambda old=old: primary([it for it in nodes if it is not old]))
-                    old.start() if is_crash else old.process.send_signal(signal.SIGCONT)
+                    cluster.heal()
+                    until(lambda goals=goals: all(it.writes >= goal or run.done() for it, goal, run in zip(writers, goals, runs)))
+                    old = cluster.owner(FIRST_SLOT)
+                    old.kill() if is_crash else old.pause()
+                    assert cluster.owner(FIRST_SLOT) is not old
+                    old.start() if is_crash else old.resume()
             finally:
                 stop.set()
         for run in runs:
             run.result()
-        until(is_whole)
-        until(lambda: not any(it.has_old_values(primary()) for it in writers))
+        cluster.heal()
+        until(lambda: not any(it.has_old_values(cluster.owner(FIRST_SLOT)) for it in writers))
         print("failed invalidations and writes:", {it.worker.kind: (it.failures, it.writes) for it in writers})
         assert all(it.failures for it in writers)
 
     def test_a_slot_move_and_a_crash(self):
-        options = ["--cluster-enabled", "yes", "--cluster-node-timeout", 3000]
-        nodes = [Server(*options, "--cluster-port", reserve_port()) for _ in range(4)]
-        create = [os.environ["LARDER"], "cluster", "create", "--no-loss", "--replicas", "1", "--allow-risk", "--yes"]
-        subprocess.run(create + [f"127.0.0.1:{node.port}" for node in nodes], check=True, stdout=subprocess.DEVNULL)
-        by_port = {node.port: node for node in nodes}
-
-        def owner(slot, asked=nodes[0]):
-            return next(by_port[primary[1]] for first, last, primary, *_ in asked.ask("CLUSTER", "SLOTS") if first <= slot <= last)
-
-        source, target = owner(0), owner(16383)
+        cluster = new_cluster(2, 1, "cluster-node-timeout 3000", features=["no-loss"])
+        source, target = cluster.nodes[:2]
         applications, stop = [Application(kind, source.port) for kind in KINDS], threading.Event()
         with ThreadPoolExecutor(len(applications)) as pool:
             runs = [pool.submit(it.run, stop) for it in applications]
@@ -126,10 +109,10 @@ class Failover(unittest.TestCase):
             try:
                 work()
                 source.ask("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 4095, "NODE", target.ask("CLUSTER", "MYID"))
-                until(lambda: owner(0) is target)
+                until(lambda: cluster.owner(FIRST_SLOT) is target)
                 work()
-                target.process.kill()
-                until(lambda: owner(0, source) is not target)
+                target.kill()
+                assert cluster.owner(FIRST_SLOT) is not target
                 work()
             finally:
                 stop.set()

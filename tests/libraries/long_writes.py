@@ -16,7 +16,7 @@ from importlib import import_module
 import redis
 from larder_cache import Cache, CacheError, WriteBehind
 from long_postgres import postgres
-from stage import HERE, PATIENCE, Server, folder, reserve_port, server, spawn, until
+from stage import HERE, PATIENCE, folder, new_cluster, server, spawn, until
 from test_manual import file_of
 
 RACES = 1000
@@ -82,14 +82,11 @@ class Writes(unittest.TestCase):
             assert outcomes.keys() == {"invalidated", "newest"}
 
     def test_write_behind_through_kills_and_a_failover(self):
-        database, ports = setting()[2], [reserve_port() for _ in range(3)]
+        database = setting()[2]
         database.execute("CREATE TABLE saves (number serial, key int, value int CHECK (value >= 0))")
-        options = ["--cluster-enabled", "yes", "--cluster-node-timeout", 3000, "--appendonly", "yes", "--forward-follow-primary", "no"]
-        nodes = [Server(*options, "--cluster-port", reserve_port(), "--forward-port", port) for port in ports]
-        create = [os.environ["LARDER"], "cluster", "create", "--no-loss", "--replicas", "2", "--allow-risk", "--yes"]
-        subprocess.run(create + [f"127.0.0.1:{node.port}" for node in nodes], check=True, stdout=subprocess.DEVNULL)
-        primary = next(it for it in nodes if it.client.info("replication")["role"] == "master")
-        port = next(port for port, node in zip(ports, nodes) if node is not primary)
+        options = ["cluster-node-timeout 3000", "appendonly yes", "forward-follow-primary no"]
+        cluster = new_cluster(1, 2, *options, features=["no-loss"])
+        primary, port = cluster.nodes[0], cluster.nodes[1].forwarding
         scores = Cache(redis.Redis(port=port), "behind")
         queue, stop, acknowledged, counts = WriteBehind(scores, print, ttl=600), threading.Event(), {}, Counter()
         logging.disable()
@@ -125,7 +122,7 @@ class Writes(unittest.TestCase):
                     progress()
                     if kill == KILLS // 2:
                         primary.kill()
-                        until(lambda: any(it.client.info("replication")["role"] == "master" for it in nodes if it is not primary))
+                        assert cluster.owner("any") is not primary
                         progress()
                     time.sleep(random.random() / 5)
                     # Either worker may be the active one.

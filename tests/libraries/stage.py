@@ -16,6 +16,7 @@ from functools import cache
 from pathlib import Path
 
 import redis
+from clusters import staged
 from larder_cache import _options
 
 HERE = Path(__file__).resolve().parent
@@ -104,19 +105,24 @@ class User:
         server().ask("ACL", "SETUSER", self.name, "+@all")
 
 
+def new_cluster(shards, replicas, *options, features=(), kind="larder"):
+    """Each of its nodes gets `client` and `ask`, as a Server has them."""
+    if kind == "larder":
+        stage = staged(shards, replicas, features, ["cache-tags yes", *options])
+    else:
+        stage = staged(shards, replicas, ["votes"], options, server=os.environ["VALKEY"])
+    stage = cleanup.enter_context(stage)
+    for node in stage.nodes:
+        node.client = redis.Redis("127.0.0.1", node.port, socket_timeout=PATIENCE)
+        node.ask = node.client.execute_command
+    return stage
+
+
 @cache
 def cluster(kind="larder"):
-    """Returns the first of two primaries."""
-    buses, sentinel = [reserve_port(), reserve_port()], reserve_port()
-    nodes = []
-    for bus, slots in zip(buses, [(0, 8191), (8192, 16383)]):
-        ports = ["--forward-port", reserve_port(), "--sentinel-port", reserve_port() if nodes else sentinel]
-        options = ["--cluster-enabled", "yes", "--cluster-port", bus, *(ports if kind == "larder" else [])]
-        nodes.append(Server(*options, kind=kind))
-        nodes[-1].ask("CLUSTER", "ADDSLOTSRANGE", *slots)
-    nodes[0].ask("CLUSTER", "MEET", "127.0.0.1", nodes[1].port, buses[1])
-    until(lambda: all("cluster_state:ok" in str(node.ask("CLUSTER", "INFO")) for node in nodes))
-    nodes[0].sentinel, nodes[0].primaries = sentinel, nodes
+    """Returns the first of two primaries. All tests share them, so neither a pause nor a busy machine may cause a failover."""
+    nodes = new_cluster(2, 1, f"cluster-node-timeout {PATIENCE * 1000}", kind=kind).nodes
+    nodes[0].primaries = nodes[:2]
     return nodes[0]
 
 

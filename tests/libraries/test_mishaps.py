@@ -173,7 +173,7 @@ class Shards(unittest.TestCase):
         workers = [worker(kind).open(port=cluster().port, mode="cluster", request_timeout=0.5, outage_ttl=600) for kind in LIBRARIES]
         for one in workers:
             until(lambda one=one: one.ask("set {a} 1") == one.ask("set {b} 1") == "ok" and one.ask("read {a}") == one.ask("read {b}") == "1")
-        frozen.process.send_signal(signal.SIGSTOP)
+        frozen.pause()
         try:
             for one in workers:
                 one.tell("get {a}# 3")
@@ -188,7 +188,7 @@ class Shards(unittest.TestCase):
                     one.tell("answer 2")
                 one.expect("got 2 2 2")
         finally:
-            frozen.process.send_signal(signal.SIGCONT)
+            frozen.resume()
 
     def test_failures_between_answers_do_not_pause_the_shards_behind_a_proxy(self) -> None:
         breaker = Breaker()

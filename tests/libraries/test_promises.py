@@ -2,7 +2,6 @@
 
 import json
 import random
-import signal
 import threading
 import time
 import unittest
@@ -305,13 +304,13 @@ class Outages(unittest.TestCase):
         threads = [threading.Thread(target=use, args=[Cache(it, "{b}" + next(names), request_timeout=DEFAULT_REQUEST_TIMEOUT / 100)], daemon=True) for it in clients]
         try:
             for node in first.primaries:
-                node.process.send_signal(signal.SIGSTOP)
+                node.pause()
             for thread in threads:
                 thread.start()
             until(lambda: not any(it.is_alive() for it in threads))
         finally:
             for node in first.primaries:
-                node.process.send_signal(signal.SIGCONT)
+                node.resume()
         assert outcomes == ["k"] * 2 * len(clients)
         assert clients[0].connection_pool.connection_kwargs["socket_timeout"] == 10 * PATIENCE
 

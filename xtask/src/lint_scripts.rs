@@ -20,7 +20,7 @@ pub fn run() -> Result<()> {
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports examples/cities examples/semantic-cache tests/memory tests/search tests/containers/chart.py tests/containers/lost_machine.py tests/containers/image.py tests/containers/published.py tests/containers/systemd.py",
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports tests/applications/growth.py tests/applications/growth_programs.py",
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports tests/manual",
-        "mypy --cache-dir target/lints/mypy --ignore-missing-imports tests/clients/languages",
+        "mypy --cache-dir target/lints/mypy --ignore-missing-imports tests/clients/languages tests/libraries/clusters.py",
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports --strict --allow-subclassing-any clients/python",
     ] {
         foreign::run(Command::new(&python).current_dir(root()).arg("-m").args(line.split(' ')))?;

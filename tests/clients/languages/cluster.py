@@ -1,15 +1,12 @@
 """A cluster on the files of `larder init`, with its proxy."""
 
 import contextlib
-import os
-import random
 import socket
-import subprocess
-import tempfile
 import time
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
+
+from clusters import Stage, staged
 
 PATIENCE = 60
 
@@ -21,7 +18,7 @@ class Refusal(str):
 def eventually(what: str, holds: Callable[[], object]) -> None:
     deadline = time.monotonic() + PATIENCE
     while True:
-        with contextlib.suppress(OSError, subprocess.CalledProcessError):
+        with contextlib.suppress(OSError):
             if holds():
                 return
         assert time.monotonic() < deadline, f"in vain: {what}"
@@ -31,8 +28,8 @@ def eventually(what: str, holds: Callable[[], object]) -> None:
 class Wire:
     """A connection that sends only what it is given. Errors are returned like other replies."""
 
-    def __init__(self, host: str, port: int, *greeting: str):
-        self.socket = socket.create_connection((host, port), PATIENCE)
+    def __init__(self, port: int, *greeting: str):
+        self.socket = socket.create_connection(("127.0.0.1", port), PATIENCE)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.input = self.socket.makefile("rb")
         for line in greeting:
@@ -65,60 +62,20 @@ class Wire:
 class Cluster:
     """The clients' ports have no TLS, so that the replays can use bare sockets. The nodes and the proxy use it."""
 
-    def __init__(self, program: str, folder: Path, count: int):
-        self.program, self.folder = program, folder
-        network = f"127.{random.randrange(130, 250)}.{random.randrange(256)}"
-        self.hosts = [f"{network}.{number + 1}" for number in range(count)]
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            self.proxy_port: int = probe.getsockname()[1]
+    def __init__(self, stage: Stage):
+        self.stage, self.nodes = stage, stage.nodes
+        self.proxy_port = int(stage.ask("proxy"))
+        self.passwords = {user: stage.ask(f"password {user}") for user in ("default", "larder")}
 
-    def run(self, line: str) -> str:
-        environment = {**os.environ, "LARDER_PROFILE": "prod"}
-        return subprocess.run([self.program, *line.split()], cwd=self.folder, env=environment, check=True, capture_output=True, text=True).stdout
-
-    def start(self, name: str, line: str) -> None:
-        with open(self.folder / f"{name}.log", "a") as log:
-            self.processes[name] = subprocess.Popen([self.program, *line.split()], cwd=self.folder, stdout=log, stderr=log)
-
-    def start_node(self, host: str) -> None:
-        self.start(host, f"server prod/nodes/{host}/larder.conf")
-        eventually(f"{host} answers", lambda: self.run(f"cli {host}:7000 ping"))
-
-    def password(self, user: str = "default") -> str:
-        return (self.folder / "prod/passwords" / user).read_text().strip()
-
-    def connect(self, host: str = "", *greeting: str) -> Wire:
+    def connect(self, port: int = 0, *greeting: str) -> Wire:
         """To a node's forwarding port, or else to the proxy."""
-        return Wire(host or "127.0.0.1", 6379 if host else self.proxy_port, f"AUTH {self.password()}", *greeting)
+        return Wire(port or self.proxy_port, f"AUTH {self.passwords['default']}", *greeting)
 
-    def owner(self, key: str) -> str:
-        host = next(it for it in self.hosts if self.processes[it].poll() is None)
-        slot = int(self.run(f"cli {host}:7000 cluster keyslot {key}"))
-        for line in self.run(f"cli {host}:7000 cluster nodes").splitlines():
-            ranges = [[int(it) for it in word.split("-")] for word in line.split()[8:]]
-            if any(it[0] <= slot <= it[-1] for it in ranges):
-                return line.split()[1].split(":")[0]
-        raise AssertionError(f"{key} has no owner")
-
-    def settle(self) -> None:
-        eventually("the cluster is healthy", lambda: self.run("cluster status"))
+    def configure(self, option_and_value: str) -> None:
+        self.stage.tool(f"cluster config set {self.nodes[0].address} {option_and_value}")
 
 
 @contextlib.contextmanager
-def deployed(program: str, shards: int) -> Iterator[Cluster]:
-    with tempfile.TemporaryDirectory() as folder:
-        cluster = Cluster(program, Path(folder), 3 if shards == 1 else 2 * shards)
-        machines = " ".join(f"{host}=zone-{number}" for number, host in enumerate(cluster.hosts))
-        cluster.run(f"init prod --bind-own-address --plain-clients --shards {shards} {machines}")
-        try:
-            for host in cluster.hosts:
-                cluster.start_node(host)
-            cluster.run("cluster apply --yes")
-            cluster.start("proxy", f"proxy prod/proxy --dir . --port {cluster.proxy_port} --reader-port 0")
-            eventually("the proxy serves", lambda: cluster.connect().ask("PING") == "PONG")
-            yield cluster
-        finally:
-            for process in cluster.processes.values():
-                process.kill()
-                process.wait()
+def deployed(shards: int) -> Iterator[Cluster]:
+    with staged(shards, 2 if shards == 1 else 1, ["init-files", "plain-clients"]) as stage:
+        yield Cluster(stage)

@@ -4,7 +4,7 @@ require "redis"
 require "uri"
 
 url = ENV.fetch("LARDER_URL")
-sentinels = ENV.fetch("SENTINELS").split.map { |host| { host: host, port: 26_379 } }
+sentinels = ENV.fetch("SENTINELS").split.map { |port| { host: "127.0.0.1", port: port.to_i } }
 where = ARGV.first == "sentinel" ? { name: "mymaster", sentinels: sentinels, password: URI(url).password } : { url: url }
 client = Redis.new(timeout: 10, **where)
 

@@ -29,8 +29,8 @@ TAGS = ["a", "c", "06S"]
 
 class Program:
     def __init__(self, name: str, cluster: Cluster):
-        url = f"redis://default:{cluster.password()}@127.0.0.1:{cluster.proxy_port}"
-        environment = {**os.environ, "LARDER_URL": url, "SENTINELS": " ".join(cluster.hosts)}
+        url = f"redis://default:{cluster.passwords['default']}@127.0.0.1:{cluster.proxy_port}"
+        environment = {**os.environ, "LARDER_URL": url, "SENTINELS": " ".join(str(node.sentinel) for node in cluster.nodes)}
         self.name, self.keys = name, [f"{{{tag}}}{name}" for tag in TAGS]
         self.process = subprocess.Popen(PROGRAMS[name], env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.version = self.read()
@@ -66,18 +66,17 @@ def count_through(cluster: Cluster, programs: list[Program], is_planned: bool) -
         thread.start()
     try:
         for tag in TAGS:
-            former = cluster.owner(tag)
+            former = cluster.stage.owner(tag)
             if is_planned:
-                cluster.run(f"cluster failover --from {former}:7000 --yes")
+                cluster.stage.tool(f"cluster failover {former.address} --from {former.address}")
             else:
-                cluster.processes[former].kill()
-                cluster.processes[former].wait()
-            eventually("another node owns the slot", lambda: cluster.owner(tag) != former)  # noqa: B023
+                former.kill()
+            eventually("another node owns the slot", lambda: cluster.stage.owner(tag) != former)  # noqa: B023
             # A former primary closes its clients only after a while.
             time.sleep(2)
             if not is_planned:
-                cluster.start_node(former)
-            cluster.settle()
+                former.start()
+            cluster.stage.heal()
     finally:
         is_over.set()
         for thread in threads:
@@ -94,13 +93,12 @@ def count_through(cluster: Cluster, programs: list[Program], is_planned: bool) -
 
 
 def play(cluster: Cluster) -> None:
-    cluster.settle()
     programs = [Program(name, cluster) for name in PROGRAMS]
     try:
         print(", ".join(dict.fromkeys(it.version for it in programs)))
         laravel = programs[1]
         assert "forward-split-transactions" in laravel.ask("put-many first"), "putMany fails unseen"
-        cluster.run("cluster config set forward-split-transactions yes --yes")
+        cluster.configure("forward-split-transactions yes")
         eventually("putMany stores its values", lambda: laravel.ask("put-many second") == "ok")
         for is_planned in True, False:
             count_through(cluster, programs, is_planned)

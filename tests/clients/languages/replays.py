@@ -1,7 +1,5 @@
 """The commands of clients that no package gives us, on three shards. Each scene runs through the proxy and on every node."""
 
-import signal
-
 from cluster import Cluster, Wire, eventually
 
 SCRIPT = "EVAL \"return redis.call('INCR', KEYS[1])\" 1"
@@ -50,39 +48,40 @@ def redisson(client: Wire) -> None:
 
 def shared_connection(cluster: Cluster) -> None:
     """Lettuce and rueidis use one connection for all threads, so in a shard's outage some request is always waiting."""
-    entry, silent = cluster.owner("b"), cluster.processes[cluster.owner("a")]
+    entry, silent = cluster.stage.owner("b").forwarding, cluster.stage.owner("a")
     writer = cluster.connect(entry, "MSET a old b old c old")
     client = cluster.connect(entry, "HELLO 3", "CLIENT TRACKING ON", "GET a", "GET b", "GET c")
-    silent.send_signal(signal.SIGSTOP)
+    silent.pause()
     try:
         client.send("GET a")
         for key in "b", "c":
             writer.ask(f"SET {key} new")
             assert client.read() == ["invalidate", [key]]
     finally:
-        silent.send_signal(signal.SIGCONT)
+        silent.resume()
     assert [client.read() for _ in range(3)] == ["old", ["invalidate", ["b"]], ["invalidate", ["c"]]]
 
 
 def frozen_sentinel(cluster: Cluster) -> None:
     """StackExchange.Redis listens to one Sentinel. If that freezes with the primary, only the end of a replica's connection wakes it."""
-    cluster.settle()
-    primary = cluster.owner("06S")
-    other = next(it for it in cluster.hosts if it != primary)
-    replicas = [dict(zip(row[::2], row[1::2], strict=True)) for row in Wire(other, 26379).ask("SENTINEL REPLICAS mymaster")]
-    (replica,) = (Wire(it["ip"], int(it["port"]), f"AUTH {cluster.password()}") for it in replicas)
-    cluster.processes[primary].send_signal(signal.SIGSTOP)
+    cluster.stage.heal()
+    primary = cluster.stage.owner("06S")
+    other = next(it.sentinel for it in cluster.nodes if it != primary)
+    replicas = [dict(zip(row[::2], row[1::2], strict=True)) for row in Wire(other).ask("SENTINEL REPLICAS mymaster")]
+    (replica,) = (cluster.connect(int(it["port"])) for it in replicas)
+    primary.pause()
     try:
         assert replica.input.read() == b""
-        eventually("the successor is named", lambda: Wire(other, 26379).ask("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")[0] == replicas[0]["ip"])
+        successor = str(cluster.stage.owner("06S").forwarding)
+        eventually("the successor is named", lambda: Wire(other).ask("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")[1] == successor)
     finally:
-        cluster.processes[primary].send_signal(signal.SIGCONT)
+        primary.resume()
 
 
 def play(cluster: Cluster) -> None:
     for scene in stack_exchange, laravel_flexible, rueidis, redisson:
-        for host in ["", *cluster.hosts]:
-            scene(cluster.connect(host))
+        for port in [0, *(node.forwarding for node in cluster.nodes)]:
+            scene(cluster.connect(port))
     shared_connection(cluster)
     frozen_sentinel(cluster)
     print("replays: StackExchange.Redis, Laravel 11, rueidis, Lettuce and Redisson")

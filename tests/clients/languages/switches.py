@@ -22,7 +22,7 @@ class SentinelClient:
         self.acknowledged, self.switches = [0] * THREADS, 0
         self.threads = [threading.Thread(target=self.count, args=[it], daemon=True) for it in range(THREADS)]
 
-    def switch(self, primary: str) -> None:
+    def switch(self, primary: int) -> None:
         with self.lock:
             if primary != self.primary:
                 self.primary, self.switches = primary, self.switches + 1
@@ -33,15 +33,15 @@ class SentinelClient:
     def listen(self, subscriber: Wire) -> None:
         with contextlib.suppress(OSError):
             while True:
-                self.switch(subscriber.read()[2].split()[3])
+                self.switch(int(subscriber.read()[2].split()[4]))
 
     def dial(self) -> Wire:
         if self.name == "asking":
             self.switch(look_up(self.cluster))
-        host = self.primary
-        wire = self.cluster.connect(host)
+        port = self.primary
+        wire = self.cluster.connect(port)
         with self.lock:
-            if host != self.primary:
+            if port != self.primary:
                 raise ConnectionError("replaced")
             self.pool.add(wire)
         return wire
@@ -66,13 +66,15 @@ class SentinelClient:
             time.sleep(max(0.001, due - time.monotonic()))
 
 
-def look_up(cluster: Cluster) -> str:
-    return str(Wire(random.choice(cluster.hosts), 26379).ask("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")[0])
+def look_up(cluster: Cluster) -> int:
+    """The forwarding port of the primary."""
+    return int(Wire(random.choice(cluster.nodes).sentinel).ask("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster")[1])
 
 
 def fail_over(cluster: Cluster, clients: list[SentinelClient]) -> None:
     former = clients[0].primary
-    operator = Wire(former, 26379, f"AUTH larder {cluster.password('larder')}")
+    sentinel = next(node.sentinel for node in cluster.nodes if node.forwarding == former)
+    operator = Wire(sentinel, f"AUTH larder {cluster.passwords['larder']}")
     eventually("a failover begins", lambda: operator.ask("SENTINEL FAILOVER mymaster") == "OK")
     eventually("the clients follow", lambda: all(it.primary != former for it in clients))
     time.sleep(0.3)
@@ -80,11 +82,11 @@ def fail_over(cluster: Cluster, clients: list[SentinelClient]) -> None:
 
 def play(cluster: Cluster, failovers: int) -> None:
     for follows in "yes", "no":
-        cluster.run(f"cluster config set forward-follow-primary {follows} --yes")
-        cluster.settle()
+        cluster.configure(f"forward-follow-primary {follows}")
+        cluster.stage.heal()
         cluster.connect().ask("FLUSHDB")
         clients = [SentinelClient(name, cluster) for name in ("listening", "asking")]
-        subscriber = Wire(random.choice(cluster.hosts), 26379, "SUBSCRIBE +switch-master")
+        subscriber = Wire(random.choice(cluster.nodes).sentinel, "SUBSCRIBE +switch-master")
         threading.Thread(target=clients[0].listen, args=[subscriber], daemon=True).start()
         threads, begun = [thread for it in clients for thread in it.threads], time.monotonic()
         for thread in threads:

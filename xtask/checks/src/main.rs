@@ -113,6 +113,8 @@ enum Task {
     SemanticCache(check::semantic_cache::Args),
     /// Real Sentinels fail a Larder primary over.
     Sentinel(check::sentinel::Args),
+    /// The stage forms a cluster for a test in another language, and takes its orders on standard input.
+    Serve(check::serve::Args),
     /// A full cache of any size goes through a crash, restarts, syncs, a resize, a backup and a restore.
     Size(check::size::Args),
     /// Whole slots move between Larder and Valkey 9 under load.
@@ -177,6 +179,7 @@ fn main() -> Result<()> {
         Task::Search(args) => check::search::run(&args),
         Task::SemanticCache(args) => check::semantic_cache::run(&args),
         Task::Sentinel(args) => check::sentinel::run(&args),
+        Task::Serve(args) => check::serve::run(&args),
         Task::Size(args) => check::size::run(&args),
         Task::SlotMoves(args) => check::slot_moves::run(&args),
         Task::Systemd(args) => check::packages::run_systemd(&args),

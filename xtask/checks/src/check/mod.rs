@@ -44,6 +44,7 @@ pub mod restarts;
 pub mod search;
 pub mod semantic_cache;
 pub mod sentinel;
+pub mod serve;
 pub mod size;
 pub mod slot_moves;
 pub mod together;
