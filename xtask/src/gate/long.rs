@@ -353,10 +353,9 @@ pub const LONG: Tier = Tier {
                 Check("forwarding --deployed larder"),
                 // The other scripts need commands that this user lacks.
                 Check("forwarding --deployed default bitmap generic geo hash list pubsub scripting set sorted_set stream stream_waiting string transactions"),
-                // The skipped tests bring their own users or nodes.
+                // The tests in `users` bring their own users, and the other one brings a node of Redis. `timed-tests` has the timed ones.
                 Cargo("LARDER_DEPLOYED=larder test --test program -- --ignored forwarding:: --skip ::timed_ \
-                     --skip users:: --skip scripts_by_digest --skip every_node_answers \
-                     --skip backups_and_imports --skip migrate_finds --skip a_redis_member --skip nodes_that_join"),
+                     --skip forwarding::users:: --skip a_redis_member"),
             ],
         ).covering(&[paths::PROGRAM_CODE_TESTS, paths::CONFORMANCE, &["tests/forwarding-exceptions.txt", "packaging/recommended/"]]),
         step(
@@ -364,7 +363,7 @@ pub const LONG: Tier = Tier {
             "the clients of .NET, Java, Go, PHP and Ruby lose and double no write",
             &[Need::Languages],
             &[Check("languages --failovers 50")],
-        ).covering(&[paths::CLIENTS]),
+        ).covering(&[paths::CLIENTS, &["tests/libraries/clusters.py"]]),
         // Only shards with thousands of vectors use their graphs.
         step(
             "search-together",
@@ -477,11 +476,12 @@ pub const LONG: Tier = Tier {
             "timed-tests",
             "the tests whose subject is a bound on time",
             &[REDIS_70],
-            &[Cargo(
-                "test --lib --test program --no-fail-fast -- --ignored ::timed_ \
-                 --test-threads 1",
-            )],
-        ).covering(&[&["crates/"]])
+            &[
+                Cargo("test --lib --test program --no-fail-fast -- --ignored ::timed_ --test-threads 1"),
+                Cargo("LARDER_DEPLOYED=larder test --test program -- --ignored --test-threads 1 \
+                     forwarding::faults::timed_ forwarding::following::timed_"),
+            ],
+        ).covering(&[&["crates/", "packaging/recommended/"]])
         .at(Timed),
         step(
             "bad-input",

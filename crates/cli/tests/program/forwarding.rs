@@ -48,7 +48,7 @@ struct Cluster {
     nodes: Vec<Server>,
     first: u16,
     count: u16,
-    _profile: Option<deployed::Profile>,
+    profile: Option<deployed::Profile>,
 }
 
 impl Cluster {
@@ -89,11 +89,19 @@ impl Cluster {
             let node = node.option("forward-port", usize::from(first + count) + at);
             profile.iter().fold(node, |node, it| it.apply(node, usize::from(first) + at))
         });
-        Cluster { nodes: finish(setup).start().nodes, first, count, _profile: profile }
+        Cluster { nodes: finish(setup).start().nodes, first, count, profile }
     }
 
     fn of_two(replicas: u16, options: &[&str]) -> Cluster {
         Cluster::start(&HALVES, replicas, options)
+    }
+
+    /// Starts a server outside the cluster that has its users and its CA, if it is deployed.
+    fn outsider(&self, is_node: bool) -> Server {
+        let port = free_port();
+        let setup = larder().port(port);
+        let setup = self.profile.iter().fold(setup, |it, profile| profile.apply(it, port.into()));
+        setup.option("cluster-enabled", if is_node { "yes" } else { "no" }).start()
     }
 
     fn until_all(&self, line: &str, holds: impl Fn(&str) -> bool) {

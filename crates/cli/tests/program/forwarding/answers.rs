@@ -1,6 +1,6 @@
 //! Requests that concern several nodes get the answer of a lone server, or an error that says why.
 
-use super::{Cluster, Folder, HALVES, Plain, SLOT_OF_A, until};
+use super::{Cluster, Folder, HALVES, Plain, SLOT_OF_A, deployed, until};
 use crate::harness::larder;
 
 const ONE_NODE: &str = "in a script would cover only one node";
@@ -108,15 +108,15 @@ fn options(cluster: &Cluster) {
 #[ignore = "needs several servers"]
 fn migrate_finds_the_keys_of_an_open_slot() {
     let cluster = Cluster::with_open_slots(&HALVES, 0, &[]);
-    let folder = Folder::new("forward-sink");
-    let sink = larder().dir(&folder).start();
+    let sink = cluster.outsider(false);
+    let (port, login) = deployed::way_to(&sink);
     let mut client = cluster.connect(1);
     client.expect("SET a stayed", "OK");
     cluster[0].ask(format!("CLUSTER SETSLOT {SLOT_OF_A} IMPORTING {}", cluster[1].id()));
     cluster[1].ask(format!("CLUSTER SETSLOT {SLOT_OF_A} MIGRATING {}", cluster[0].id()));
     client.expect("SET {a}x arrived", "OK");
     for (key, reply) in [("a", "OK"), ("{a}x", "OK"), ("{a}none", "NOKEY")] {
-        client.expect(&format!("MIGRATE 127.0.0.1 {} {key} 0 60000", sink.port), reply);
+        client.expect(&format!("MIGRATE 127.0.0.1 {port} {key} 0 60000{login}"), reply);
     }
     Plain::to(sink.port).expect("MGET a {a}x", "[stayed arrived]");
     client.expect("GET a; GET {a}x", "nil; nil");

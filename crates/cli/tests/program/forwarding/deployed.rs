@@ -73,3 +73,11 @@ pub fn way_to(node: &Server) -> (u16, String) {
         None => (node.port, String::new()),
     }
 }
+
+/// The address of a server for the tools, with a login if it needs one.
+pub fn address(server: &Server) -> String {
+    match user() {
+        Some(_) => format!("redis://larder:{PASSWORD}@{}", server.address()),
+        None => server.address(),
+    }
+}

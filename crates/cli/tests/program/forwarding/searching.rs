@@ -1,10 +1,8 @@
-//! Search in a cluster, on both ports. These clusters are made with CLUSTER MEET, so they have no secret.
+//! Search in a cluster, on both ports. Unless they are deployed, these clusters have no secret.
 
-use larder_testing::{Peer, Reply, Setup, free_port};
+use larder_testing::{Peer, Reply, Setup};
 
-use super::{Cluster, Folder, HALVES, PROGRAM, Plain, SLOT_OF_A, until};
-use crate::harness::larder;
-use crate::harness::nodes::{ask_any, node};
+use super::{Cluster, Folder, HALVES, PROGRAM, Plain, SLOT_OF_A, deployed, until};
 
 const CREATE: &str = "FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC kind TAG";
 const COUNT: &str = "FT.SEARCH i * LIMIT 0 0";
@@ -65,9 +63,18 @@ fn every_node_answers_for_all_shards_on_both_ports() {
         ["OK", "OK"]
     );
     writer.expect("HSET k:0 t word; FT.SEARCH j word NOCONTENT", "1; [1 k:0]");
+    writer.expect("SET other 1; FT.DROPINDEX i DD; DBSIZE; FT._LIST", "OK; OK; 1; []");
+}
 
-    // The user needs no right to the internal commands, and its links log in with `requirepass`.
-    for at in 0..3 {
+/// The user needs no right to the internal commands, and its links log in with `requirepass`.
+#[test]
+#[ignore = "needs several servers"]
+fn queries_need_only_their_users_rights() {
+    let cluster = Cluster::of_two(1, &[]);
+    let mut writer = cluster.connect(2);
+    fill(&mut writer);
+    writer.expect(CREATE, "OK");
+    for at in 0..cluster.count {
         assert_eq!(cluster[at].ask("ACL SETUSER app on >pw ~k:* +ft.search"), "OK");
         assert_eq!(cluster[at].ask("ACL SETUSER other on >pw ~k:1* +@all"), "OK");
         assert_eq!(cluster[at].ask("CONFIG SET requirepass secret"), "OK");
@@ -131,19 +138,19 @@ fn nodes_that_join_or_were_down_get_the_indexes() {
     assert_eq!([cluster[0].ask("FT.DROPINDEX old"), cluster[1].ask(CREATE)], ["OK", "OK"]);
     fill(&mut cluster.connect(0));
     cluster.nodes[2].start_again().unwrap();
-    let folder = Folder::new("search-joiner");
-    let joiner = node(&folder, free_port());
-    assert_eq!(joiner.ask(format!("CLUSTER MEET 127.0.0.1 {}", cluster.first)), "OK");
-    for port in [cluster.first + 2, joiner.port] {
+    let joiner = cluster.outsider(true);
+    let bus = cluster.first + 10_000;
+    assert_eq!(joiner.ask(format!("CLUSTER MEET 127.0.0.1 {} {bus}", cluster.first)), "OK");
+    for node in [&cluster[2], &joiner] {
         until("it has the index", || {
-            ask_any(port, "FT._LIST") == "i" && ask_any(port, COUNT) == "24"
+            node.ask_any("FT._LIST") == "i" && node.ask_any(COUNT) == "24"
         });
     }
     // The index outlives the keys.
     cluster.connect(0).expect(&format!("FLUSHALL; {COUNT}"), "OK; [0]");
     assert_eq!(joiner.ask("CLUSTER RESET"), "OK");
     until("it has left the index behind", || {
-        ask_any(joiner.port, "FT._LIST") == Reply::Array(Vec::new())
+        joiner.ask_any("FT._LIST") == Reply::Array(Vec::new())
     });
 }
 
@@ -168,10 +175,10 @@ fn a_redis_member_prevents_changes_of_indexes() {
 fn backups_and_imports_carry_indexes_into_another_shape() {
     let cluster = Cluster::of_two(0, &["--repl-diskless-sync-delay", "0"]);
     let folder = Folder::new("search-copies-lone");
-    let lone = larder().dir(&folder).start();
+    let lone = cluster.outsider(false);
     let tool = |line: &str| {
-        let line = line.replace("CLUSTER", &format!("127.0.0.1:{}", cluster.first));
-        let line = line.replace("LONE", &format!("127.0.0.1:{}", lone.port));
+        let line = line.replace("CLUSTER", &deployed::address(&cluster[0]));
+        let line = line.replace("LONE", &deployed::address(&lone));
         let line = line.replace("FOLDER", &folder.path("backup").display().to_string());
         let mut command = std::process::Command::new(PROGRAM);
         command.args(line.split(' ')).arg("--yes").env("XDG_STATE_HOME", folder.path("state"));
