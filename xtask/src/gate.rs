@@ -57,6 +57,9 @@ struct Step {
 enum Turn {
     /// Before all others, one at a time.
     First,
+    /// One at a time, from the start until the patient steps have ended. It needs no build, and has the lowest priority, so it takes
+    /// only the cores that the others leave idle.
+    Spare,
     /// One at a time, beside the patient steps. It keeps a compiler busy.
     Compiling,
     /// Beside a compiler, because it depends on no short timeout.
@@ -181,15 +184,33 @@ struct Run<'r> {
 }
 
 impl Run<'_> {
-    fn all(&self, mut steps: Vec<&Step>) -> Vec<StepResult> {
-        let mut results = self.in_lanes(&steps, Turn::First, 1);
+    fn all(&self, steps: Vec<&Step>) -> Vec<StepResult> {
+        let (mut results, mut spare) = (Vec::new(), Vec::new());
+        let ready = std::thread::scope(|scope| {
+            scope.spawn(|| spare = self.in_lanes(&steps, Turn::Spare, 1));
+            self.while_compiling(steps.clone(), &mut results)
+        });
+        results.extend(spare);
+        results.extend(self.in_lanes(&ready, Turn::Busy, 1));
+        results.extend(self.in_lanes(&ready, Turn::Usual, LANES));
+        results.extend(self.in_lanes(&ready, Turn::Timed, 1));
+        results
+    }
+
+    /// Runs the turns in which compilers may run, and returns the steps whose builds have succeeded.
+    fn while_compiling<'s>(
+        &self,
+        mut steps: Vec<&'s Step>,
+        results: &mut Vec<StepResult>,
+    ) -> Vec<&'s Step> {
+        results.extend(self.in_lanes(&steps, Turn::First, 1));
         if results.iter().any(|(name, outcome, _)| *name == BUILD && outcome.is_failure()) {
-            return results;
+            return Vec::new();
         }
         steps.retain(|step| {
             let outcome = self.perform_all(step, step.builds, None);
             let is_ready = matches!(outcome, Outcome::Passed);
-            if !is_ready && step.turn != Turn::First {
+            if !is_ready && ![Turn::First, Turn::Spare].contains(&step.turn) {
                 results.push((step.name, outcome, Duration::ZERO));
             }
             is_ready
@@ -200,10 +221,7 @@ impl Run<'_> {
             results.extend(self.in_lanes(&steps, Turn::Patient, LANES));
         });
         results.extend(compiled);
-        results.extend(self.in_lanes(&steps, Turn::Busy, 1));
-        results.extend(self.in_lanes(&steps, Turn::Usual, LANES));
-        results.extend(self.in_lanes(&steps, Turn::Timed, 1));
-        results
+        steps
     }
 
     /// Runs the steps of one turn in their order, so many at a time.

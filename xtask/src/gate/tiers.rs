@@ -6,7 +6,7 @@ use anyhow::Result;
 use larder_testing::Peer;
 
 use super::Action::{Built, Call, Cargo, Check};
-use super::Turn::{Busy, Compiling, First, Patient};
+use super::Turn::{Busy, First, Patient, Spare};
 use super::{Action, BUILD, Step, Tier, Turn, paths};
 use crate::foreign;
 use crate::setup::Need::{self, CargoDeny, Node, PythonPackages};
@@ -35,7 +35,7 @@ const TIDY: Step = step(
 const CLIPPY: Step =
     step("clippy", "all targets and features are free of warnings", &[], &[Built(clippy)])
         .covering(&[paths::WORKSPACE, &["clippy.toml"]])
-        .at(Compiling);
+        .at(Spare);
 // No cargo command of the gate names a package. With fewer packages, cargo would choose other features of the
 // dependencies and compile them again.
 const UNIT_TESTS: Step = step(
@@ -139,10 +139,10 @@ pub const CI: Tier = Tier {
         CLIPPY,
         step("fuzz-targets", "the fuzz targets compile", &[], &[Built(check_fuzz_targets)])
             .covering(&[&["fuzz/"]])
-            .at(Compiling),
+            .at(Spare),
         step("rustdoc", "`cargo doc` has no warnings", &[], &[Built(rustdoc)])
             .covering(&[&["crates/", "xtask/"]])
-            .at(Compiling),
+            .at(Spare),
         step(
             BUILD,
             "the programs and the tests compile",
