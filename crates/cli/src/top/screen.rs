@@ -19,6 +19,8 @@ const KEYS: usize = 5;
 const PROBLEMS: usize = 5;
 /// Longer names of zones are cut.
 const ZONE_MAX: usize = 16;
+/// Longer slow commands are cut. Their names and keys come first, and the rest is mostly values.
+const COMMAND_MAX: usize = 64;
 
 type Cell = (Style, String);
 
@@ -256,8 +258,8 @@ fn slow_commands(fleet: &Fleet) -> Vec<Line> {
             shown.push(&entry.text);
             let (took, ago) =
                 (time(entry.micros), age((now - entry.time_s as f64).max(0.0).floor()));
-            let rest = printable(&[address.to_string().as_bytes(), b"  ", &entry.text].concat());
-            lines.push(vec![(Style::Plain, format!("{took:>7}  {ago:>4}  {rest}"))]);
+            let command = start_of(&entry.text);
+            lines.push(vec![(Style::Plain, format!("{took:>7}  {ago:>4}  {address}  {command}"))]);
         }
     }
     if !lines.is_empty() {
@@ -267,6 +269,11 @@ fn slow_commands(fleet: &Fleet) -> Vec<Line> {
         );
     }
     lines
+}
+
+fn start_of(command: &[u8]) -> String {
+    let text = printable(command);
+    if text.len() > COMMAND_MAX { format!("{text:.0$}...", COMMAND_MAX - 3) } else { text }
 }
 
 /// The findings about a cluster, worst first, and why servers do not answer.
@@ -359,6 +366,14 @@ mod tests {
         assert_eq!((bytes(1536.0), bytes(3e9)), ("1.5K".to_owned(), "2.8G".to_owned()));
         assert_eq!((time(64), time(1500)), ("64us".to_owned(), "1.5ms".to_owned()));
         assert_eq!((age(90.0), age(7300.0), age(2e6)), ("90s".into(), "2h".into(), "23d".into()));
+    }
+
+    #[test]
+    fn a_slow_command_shows_its_key_and_not_its_whole_value() {
+        assert_eq!(start_of(b"GET page"), "GET page");
+        let shown = start_of(&[&b"SET page "[..], &[0xff; 128]].concat());
+        assert!(shown.starts_with("SET page \\xff") && shown.ends_with("..."), "{shown}");
+        assert_eq!(shown.len(), COMMAND_MAX);
     }
 
     #[test]
