@@ -14,6 +14,10 @@ const USER: &str = r#"    # Give up root. HAProxy's packages and its image have 
         group haproxy
     .endif"#;
 
+/// Most profiles use no HAProxy, so this stands in its files, and `init` does not print it.
+const LEAVING: &str = "    # A removed machine may be a primary until `apply` has run. After that, run `larder init` on the profile again,
+    # without machines, and reload HAProxy.";
+
 const RESOLVERS: &str = "\
 # Each host name has two servers. One follows the name in DNS. The other keeps the address from HAProxy's start, because only
 # that lookup reads /etc/hosts and tries search domains.
@@ -42,6 +46,7 @@ pub fn render(state: &State, own_zone: Option<&str>) -> String {
                 }
                 // Only the section for writes has no flags.
                 for (host, number) in state.leaving.iter().zip(1..).filter(|_| flags.is_empty()) {
+                    lines.extend((number == 1).then(|| LEAVING.to_owned()));
                     lines.extend(servers(line, &format!("leaving{number}"), host));
                 }
             }
@@ -53,23 +58,12 @@ pub fn render(state: &State, own_zone: Option<&str>) -> String {
     lines.join("\n") + "\n"
 }
 
-/// What the operator should know about the new files. `earlier` is the text of a file that they replace.
-pub fn notes(state: &State, earlier: Option<&str>) -> Vec<String> {
-    let mut notes = Vec::new();
-    if is_local(state) && earlier.is_some_and(|text| text.contains("bind :")) {
-        notes.push(
-            "Warning: HAProxy's new files listen only on 127.0.0.1. If other machines connect to it, add --name HOST --renew."
-                .to_owned(),
-        );
-    }
-    if !state.leaving.is_empty() {
-        notes.push(format!(
-            "HAProxy's files still lead to {}, which may be a primary until `apply` has run. After that, run `larder init` on this \
-             folder again, without machines, and reload HAProxy.",
-            state.leaving.join(", ")
-        ));
-    }
-    notes
+/// A warning if the new files shut out machines that could connect before. `earlier` is the text of a file that they replace.
+pub fn warning(state: &State, earlier: Option<&str>) -> Option<String> {
+    (is_local(state) && earlier.is_some_and(|text| text.contains("bind :"))).then(|| {
+        "Warning: HAProxy's new files listen only on 127.0.0.1. If other machines connect to it, add --name HOST --renew."
+            .to_owned()
+    })
 }
 
 /// Without a name, applications reach HAProxy as localhost. Nodes on the same machine have its port on their own addresses.

@@ -151,7 +151,7 @@ pub fn addresses(changes: &mut Changes) -> Result<(), String> {
     }
     changes.generate(DECLARATION_FILE, format!("{declaration:#}\n"), PUBLIC)?;
     let earlier = changes.profile.read("application/haproxy.cfg")?;
-    changes.notes.extend(haproxy::notes(&state, earlier.as_deref()));
+    changes.notes.extend(haproxy::warning(&state, earlier.as_deref()));
     changes.generate("application/haproxy.cfg", haproxy::render(&state, None), PUBLIC)?;
     // A zone that has lost its last node may still have applications, so its file is kept up to date.
     let former =

@@ -15,10 +15,11 @@ use crate::harness::PROGRAM;
 const INIT: &str = "init p 10.0.0.1=a [fd00::2]=b Cache.example=c";
 
 #[track_caller]
-fn expect(folder: &Folder, line: &str, succeeds: bool, phrase: &str) {
+fn expect(folder: &Folder, line: &str, succeeds: bool, phrase: &str) -> String {
     let output = Command::new(PROGRAM).args(line.split(' ')).current_dir(folder).output().unwrap();
     let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(output.status.success() == succeeds && said.contains(phrase), "{line}: {said}");
+    said
 }
 
 fn files(path: &Path) -> BTreeMap<PathBuf, String> {
@@ -155,9 +156,13 @@ fn a_removed_machine_keeps_its_clients_until_the_next_run() {
     let folder = Folder::new("init-leaving");
     let read = |name: &str| fs::read_to_string(folder.path(&format!("p/{name}"))).unwrap();
     expect(&folder, "init p 10.0.0.1=a 10.0.0.2=b 10.0.0.3=c", true, "");
-    expect(&folder, "init p 10.0.0.4=c --remove 10.0.0.3", true, "still lead to 10.0.0.3,");
-    expect(&folder, "init p 10.0.0.5=b --remove 10.0.0.2", true, "10.0.0.3, 10.0.0.2,");
+    expect(&folder, "init p 10.0.0.4=c --remove 10.0.0.3", true, "");
+    let said = expect(&folder, "init p 10.0.0.5=b --remove 10.0.0.2", true, "");
+    assert!(!said.contains("HAProxy"), "{said}");
     let balancer = read("application/haproxy-a.cfg");
+    assert!(
+        balancer.contains("leaving2 10.0.0.2:6379\n") && balancer.contains("# A removed machine")
+    );
     assert!(balancer.contains(" 10.0.0.3:6379\n") && !balancer.contains("10.0.0.3:6380"));
     assert!(!read("cluster.json").contains("10.0.0.3"));
     expect(&folder, "init p", true, "");
