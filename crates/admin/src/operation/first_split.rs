@@ -86,23 +86,13 @@ pub(super) fn check(
     let unsharded = draft.layout.unsharded();
     lines.extend((!unsharded.is_empty()).then(|| gain(&databases, unsharded)));
     lines.push(format!("{CROSS_SLOT_WARNING} {LATER}"));
-    lines.extend(FURTHER_DIFFERENCES.map(str::to_owned));
+    lines.push(FURTHER_DIFFERENCES.to_owned());
     Ok(lines)
 }
 
-/// What else the forwarding port does differently with several shards. docs/reference/forwarding.md has each command.
-const FURTHER_DIFFERENCES: [&str; 5] = [
-    "In a sharded database, MSET, MGET, DEL, UNLINK, EXISTS, TOUCH, JSON.MSET, JSON.MGET and set operations such as SUNION are split \
-     by slot, and are no longer atomic. Two MSETs at once can leave a mixture of both, and a failed one may have set some keys. \
-     Set operations get CROSSSLOT beyond 8 MB.",
-    "In a sharded database, pipelined writes to different shards can take effect in any order. BLPOP and BRPOP over lists of several \
-     slots no longer serve their clients in order.",
-    "In a sharded database, a script gets an error for an undeclared key of another shard, and so does SORT for a BY or GET pattern \
-     without the key's hash tag.",
-    "In a sharded database, scripts and transactions are refused commands that cover all shards, such as KEYS, SCAN, DBSIZE, FLUSHDB, \
-     PUBSUB, WAIT and searches. Outside them, these commands run on each shard at a different moment.",
-    "Within a script or a transaction that runs on another shard than that of slot 0, PUBLISH counts only the subscribers of that node.",
-];
+/// These are the same for every application, so the manual has the details.
+const FURTHER_DIFFERENCES: &str = "In a sharded database, commands such as MSET and DEL are no longer atomic. \
+    docs/reference/forwarding.md has all differences from one shard.";
 
 const KEPT_KEYS_STAY: &str = " A move would leave the database's kept keys behind, so move the program only when none of them are its own.";
 
