@@ -30,7 +30,8 @@ const TYPE_COMMANDS: [(&str, &str); 10] = [
     ("vectorset", "vadd"),
 ];
 /// Imports and replicas run these, so they say nothing about the application.
-const TOOL_COMMANDS: [&str; 7] = [
+const TOOL_COMMANDS: [&str; 8] = [
+    "acl|dryrun",
     "client|import-guard",
     "client|no-touch",
     "ft._definitions",

@@ -10,7 +10,7 @@
 //! | Decide | `plan`, `advice`, `selection`, `replay`, `ledger`, `changes`, `clearance`, `activity`, `signs`, `piece`, `fingerprint` | None |
 //! | Read | `side`, `sentinel`, `databases`, `wire`, `abilities`, `walk`, `reader`, `pages`, `groups`, `unpack`, `spool`, `feed`, `memcached`, `memcached_stats` | Blocking |
 //! | Write | `fence`, `writer`, `copier`, `staging`, `merging`, `sweep`, `room`, `functions`, `indexes`, `users` | Blocking |
-//! | Run | `inspect`, `compatibility`, `surplus`, `resume`, `run`, `supervisor`, `worker`, `scanning`, `replica`, `crawling`, `compare` | A thread for each shard of the source |
+//! | Run | `inspect`, `compatibility`, `rights`, `surplus`, `resume`, `run`, `supervisor`, `worker`, `scanning`, `replica`, `crawling`, `compare` | A thread for each shard of the source |
 //!
 //! A value of a further type travels as a DUMP payload, and its commands are replayed by their rows in the command table.
 
@@ -46,6 +46,7 @@ mod reader;
 mod replay;
 mod replica;
 mod resume;
+mod rights;
 mod room;
 mod run;
 mod scanning;

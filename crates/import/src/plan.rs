@@ -72,7 +72,7 @@ pub struct Lacks {
     pub types: BTreeMap<String, String>,
     pub commands: BTreeSet<String>,
     pub options: BTreeSet<String>,
-    /// A warning for each option whose value on the target an application can notice.
+    /// A warning for each option or right on the target whose difference an application can notice.
     pub differences: BTreeSet<String>,
     pub users: BTreeSet<String>,
     /// What could not be looked at.

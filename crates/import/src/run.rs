@@ -28,7 +28,7 @@ use crate::supervisor::{self, Definitions, Ending, Start};
 use crate::surplus::{Census, SWAP_ADVICE};
 use crate::users::Users;
 use crate::worker::{Job, Leftovers, Rate, View};
-use crate::{compatibility, databases, inspect, protection, spreading};
+use crate::{compatibility, databases, inspect, protection, rights, spreading};
 use larder_admin::incomplete::Mark;
 
 /// The workers of all shards share these amounts of memory: for values on their way, and for names of changed keys.
@@ -507,7 +507,13 @@ impl Inspection<'_> {
             lacks,
         )?;
         lacks.require_types()?;
-        match (inspect::users(source, source_shape)?, inspect::users(target, target_shape)?) {
+        let users = (inspect::users(source, source_shape)?, inspect::users(target, target_shape)?);
+        if let (Some(wanted), Some(held)) = &users {
+            let common: Vec<&String> = wanted.intersection(held).collect();
+            let table = &self.request.commands;
+            rights::check((source, source_shape), (target, target_shape), &common, table, lacks)?;
+        }
+        match users {
             // The plan for the users says more about them.
             _ if self.request.copies_users => {}
             (Some(wanted), Some(held)) => lacks.users = wanted.difference(&held).cloned().collect(),
@@ -520,7 +526,7 @@ impl Inspection<'_> {
         }
         let warnings = lacks.warnings();
         if warnings.is_empty() {
-            operator.note("Checks: nothing was found that the target lacks among the source's sampled types, commands, options and users.");
+            operator.note("Checks: nothing was found that the target lacks among the source's sampled types, commands, options, users and rights.");
         }
         self.warnings.extend(warnings);
         let clocks = inspect::clock_offset(source, source_shape)?

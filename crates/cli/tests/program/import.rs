@@ -2,6 +2,7 @@
 
 mod hidden_statistics;
 mod returning;
+mod rights;
 mod switching;
 
 use std::fs::{self, File};
