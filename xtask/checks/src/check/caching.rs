@@ -34,8 +34,8 @@ pub fn run(args: &Args) -> Result<()> {
     let expiries = args.expiries;
     let pattern = if args.long { "*_*.py" } else { "test_*.py" };
     let mut tests = python(&["-m", "unittest", "discover", "--pattern", pattern])?;
-    tests.env("LARDER", &subject).env("VALKEY", foreign::peer(Peer::Valkey91)?);
-    tests.env("LARDER_CHECKS", std::env::current_exe()?);
+    super::serve::offer_to(&mut tests, &subject)?;
+    tests.env("VALKEY", foreign::peer(Peer::Valkey91)?);
     tests.env("RUST_WORKER", foreign::built("debug/examples/scenes"));
     if let Some(word) = &args.only {
         return foreign::run(tests.arg("-k").arg(word));

@@ -24,7 +24,7 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<()> {
     let mut script = Command::new("python3");
     script.arg("-B").arg(foreign::root().join("tests/clients/languages/main.py"));
-    script.env("LARDER", args.subject.tested()).env("LARDER_CHECKS", std::env::current_exe()?);
+    super::serve::offer_to(&mut script, &args.subject.tested())?;
     script.env("PYTHONPATH", foreign::root().join("tests/libraries")).args(&args.scenes);
     foreign::run(script.arg(format!("--failovers={}", args.failovers)))
 }

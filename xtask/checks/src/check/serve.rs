@@ -1,6 +1,8 @@
 //! Lends the stage to tests in other languages; tests/libraries/clusters.py is the other end. Each line of the input is a request, and
 //! gets one line that begins with `ok` or `error`. The cluster ends with the input, so it never outlives its test.
 
+use std::process::Command;
+
 use anyhow::{Context, Result, bail, ensure};
 use larder_checks::Subject;
 
@@ -53,6 +55,12 @@ pub fn run(args: &Args) -> Result<()> {
         }
         Ok(())
     })
+}
+
+/// Tells a test which programs to start for its clusters.
+pub fn offer_to(test: &mut Command, subject: &str) -> Result<()> {
+    test.env("LARDER", subject).env("LARDER_CHECKS", std::env::current_exe()?);
+    Ok(())
 }
 
 fn answer(world: &mut World, request: &str) -> Result<String> {
