@@ -427,7 +427,7 @@ fn a_new_rule_saves_the_victims_that_were_chosen_before() {
     cache.evict().expect("a victim");
     cache.keep(&[("", Some(0), true)]);
     assert_eq!(cache.evict(), None);
-    assert!((0..200).all(|key| cache.view().evict(key.to_string().as_bytes(), None).is_none()));
+    assert_eq!(cache.keyspace.len(DbIndex(0)), 199);
 }
 
 #[test]

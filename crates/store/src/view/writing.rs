@@ -342,20 +342,18 @@ impl View<'_> {
     /// Deletes a key to make room, and reports it. How many bytes go with it, or will go; `None` if it is not there, or
     /// if the policy may not take it (any more).
     ///
-    /// With `excess_of`, the key must instead count towards the share of that group.
+    /// The pool has just compared its name with the key groups. With `excess_of`, the key must instead count towards the share of that group.
     pub fn evict(&mut self, key: &[u8], excess_of: Option<usize>) -> Option<usize> {
         let Some(spot) = self.live(key) else {
             self.expire_now(key);
             return None;
         };
-        // It was chosen a while ago: its deadline or the groups may have changed since.
+        // Another worker may have changed its deadline since.
         let (chosen, settings) = (self.at(spot)?, self.settings);
+        debug_assert!(excess_of.is_some() || !settings.keeps(self.db, chosen), "a victim is kept");
         let may_go = match excess_of {
             Some(group) => settings.share_of(self.db, chosen) == Some(group),
-            None => {
-                settings.eviction.is_none_or(|it| it.covers(settings, self.db, chosen))
-                    && !settings.keeps(self.db, chosen)
-            }
+            None => settings.eviction.is_none_or(|it| it.covers(settings, self.db, chosen)),
         };
         if !may_go {
             return None;
