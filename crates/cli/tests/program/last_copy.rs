@@ -119,14 +119,14 @@ fn the_estimate_of_a_restore_is_within_a_tenth_for_ten_shapes_of_data() {
         (50_000, &|n| format!("JSON.SET doc:{n} $ [{n},{}0]", many(40, &|f| format!("{f}.5,")))),
     ];
     for (count, command) in shapes {
-        let [source, target] =
-            [(); 2].map(|()| larder().config("workers 1\nrepl-diskless-sync-delay 0").start());
+        let options = "workers 1\nrepl-diskless-sync-delay 0\nenable-debug-command yes";
+        let [source, target] = [(); 2].map(|()| larder().config(options).start());
         let folder = Folder::new("shape");
         fill(&source, count, command);
         source.ask("SAVE");
         fs::copy(source.path("dump.rdb"), folder.path("plain.rdb")).unwrap();
         // The tables of the slots are a part of the server's own memory.
-        fill(&target, 60_000, |n| format!("SET {n} 1"));
+        target.ask("DEBUG POPULATE 60000");
         let before = target.figure("used_memory");
         let said = tool(&target, "restore", &folder, "--merge", true);
         let estimate: f64 = said
