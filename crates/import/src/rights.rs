@@ -26,6 +26,8 @@ const OF_NO_APPLICATION: [&str; 10] = [
 /// how many have run.
 const OF_IMPORTS_TOO: [&str; 2] = ["config|get", "role"];
 const CALLS_OF_AN_IMPORT: u64 = 3;
+/// Valkey 9.1 counts so many calls of CONFIG GET before any client has connected.
+const CALLS_AT_THE_START: u64 = 2;
 
 /// Adds a warning for each of the users, which both sides have. A server does not count commands by user, so any of them may have
 /// sent a command.
@@ -67,7 +69,8 @@ fn served(source: &mut Side, shape: &Shape) -> Result<BTreeSet<String>> {
         // An import asks only the first shard for its users.
         let count = statistics.part("cmdstat_acl|users", "calls").and_then(|it| it.parse().ok());
         let imports: u64 = *imports.get_or_insert(count.unwrap_or(1));
-        let own_calls = imports.saturating_mul(CALLS_OF_AN_IMPORT);
+        let own_calls =
+            imports.saturating_mul(CALLS_OF_AN_IMPORT).saturating_add(CALLS_AT_THE_START);
         let calls = statistics.figures("cmdstat_", "calls");
         let others = calls.filter(|(name, calls)| {
             *calls > if OF_IMPORTS_TOO.contains(name) { own_calls } else { 0 }

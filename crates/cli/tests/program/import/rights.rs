@@ -31,7 +31,7 @@ fn the_plan_names_the_commands_that_a_user_loses() {
     }
 
     source.connect().pipeline(["SLOWLOG GET", "LASTSAVE"]);
-    source.connect().pipeline(["CONFIG GET maxmemory"; 5]);
+    source.connect().pipeline(["CONFIG GET maxmemory"; 10]);
     let said = warning(&source, &target).unwrap();
     assert!(
         said.contains("user shop may not run on the target: CONFIG GET, LASTSAVE, SLOWLOG GET."),
