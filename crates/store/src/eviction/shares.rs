@@ -225,7 +225,7 @@ fn sample(choice: &Choice<'_>, rules: &Kept, records: usize, rng: &mut Rng) -> S
         let slots = (0..=u16::MAX).take(Slot::COUNT).skip(rng.below_usize(stride));
         for slot in slots.step_by(stride) {
             // A slot that is left out makes the estimate lower, which costs no key.
-            let Some(data) = keyspace.try_lock(db, slot).filter(|it| it.table.len() > 0) else {
+            let Some(data) = keyspace.try_lock(db, slot).filter(|it| !it.table.is_empty()) else {
                 continue;
             };
             let all = data.table.buckets();
