@@ -61,7 +61,7 @@ fn read(difference: &str) -> Result<Vec<(String, String)>, String> {
     let (values, reason) =
         difference.split_once(": ").ok_or(format!("no colon before the reason: {difference}"))?;
     assert!(reason.len() > 8, "no reason: {difference}");
-    let pair = |text: &str| {
+    let pair = |text: &str| -> Result<(String, String), String> {
         let (field, value) = text.split_once('=').ok_or(format!("not field=value: {text}"))?;
         Ok((field.to_owned(), value.to_owned()))
     };

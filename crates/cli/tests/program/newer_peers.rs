@@ -25,7 +25,8 @@ fn conditions_decide(client: &mut Client) {
     ] {
         let replies = client.pipeline(["MULTI", "INCR {a}runs", &format!("EXEC {conditions}")]);
         runs += i64::from(holds);
-        assert_eq!(replies[2].to_string() == runs.to_string(), holds, "{conditions}");
+        let (reply, count) = (replies[2].to_string(), runs.to_string());
+        assert_eq!(reply == count, holds, "{conditions}: {reply}");
     }
     for (conditions, error) in [
         ("IFEQ {a}list x", "WRONGTYPE"),
