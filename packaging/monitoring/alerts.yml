@@ -228,7 +228,7 @@ groups:
           description: "`larder cluster status` names it."
 
       - alert: LarderLoginsRefused
-        expr: max by (job) (redis_refused_applications{job=~"larder.*"}) > 0
+        expr: max by (job) (redis_refused_applications{job=~"larder.*"}) > 0 or max by (job) (redis_stranded_proxies{job=~"larder.*"}) > 0
         for: 1m
         labels:
           severity: critical

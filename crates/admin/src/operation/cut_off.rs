@@ -61,10 +61,24 @@ pub(super) fn stranded_proxies(session: &mut Session) -> Result<Option<String>, 
     }
 }
 
-/// The request for the clients of a user that hold none of the `kept` passwords.
-fn holders_request<'w>(user: &'w str, kept: &'w [String]) -> Vec<&'w str> {
-    let passwords = kept.iter().flat_map(|password| ["AND", password]).skip(1);
-    ["CLIENT", "HOLDERS", user].into_iter().chain(passwords).collect()
+/// Among the `kept` passwords, it stands for those that each node's files give the user.
+pub(super) const OF_FILES: &str = "FILES";
+
+/// The connections that count as holders of a password.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Among {
+    /// All clients and proxies, and recent logins.
+    All,
+    /// Proxies and their clients. Nodes and tools share the user, and their connections look like any direct client's.
+    Proxied,
+    /// Only the proxies themselves.
+    Proxies,
+}
+
+/// The request for the clients of a user that hold none of the `kept` passwords. Each is a rule: `>password` or `#hash`.
+fn holders_request<'w>(user: &'w str, kept: &'w [String], among: Among) -> Vec<&'w str> {
+    let words = ["CLIENT", "HOLDERS", user].into_iter().chain(kept.iter().map(String::as_str));
+    words.chain((among != Among::All).then_some("PROXIED")).collect()
 }
 
 /// Returns a sentence about the clients that use another password of this user than the `kept` ones. It waits until earlier logins
@@ -73,11 +87,15 @@ pub(super) fn holders(
     session: &mut Session,
     user: &str,
     kept: &[String],
+    among: Among,
 ) -> Result<Option<String>, Failure> {
     // A proxy that cannot dial keeps its last password, and is listed if that matters.
-    stranded_proxies(session)?;
-    let request = holders_request(user, kept);
-    let (nodes, begun) = (nodes_with(session, "proxy_trunks", 0), Instant::now());
+    if among != Among::Proxies {
+        stranded_proxies(session)?;
+    }
+    let request = holders_request(user, kept, among);
+    let nodes = nodes_with(session, "proxy_trunks", u64::from(among != Among::All));
+    let begun = Instant::now();
     loop {
         let waited = i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX);
         let mut ages = BTreeMap::new();
@@ -88,8 +106,16 @@ pub(super) fn holders(
                 known.and_modify(|known: &mut i64| *known = age.min(*known)).or_insert(age);
             }
         }
+        // A proxy is listed as `name@address`.
+        ages.retain(|holder, _| among != Among::Proxies || holder.contains('@'));
         if ages.is_empty() {
             return Ok(None);
+        }
+        if among == Among::Proxies {
+            return Ok(Some(format!(
+                "These proxies log in as user {user}, so all their applications would be cut off: {}.",
+                list(ages.keys())
+            )));
         }
         ages.retain(|_, age| *age < waited);
         if !ages.is_empty() {
@@ -104,12 +130,12 @@ pub(super) fn holders(
 }
 
 /// The step that closes the connections which have logged in with another password of this user.
-pub(super) fn close_holders(user: &str, kept: Vec<String>) -> Task<'static> {
+pub(super) fn close_holders(user: &str, kept: Vec<String>, among: Among) -> Task<'static> {
     let text = format!("Close the connections that have used an old password of user {user}");
     let user = user.to_owned();
     Task::new(text, move |session| {
         let nodes = nodes_with(session, "proxy_trunks", 0);
-        let request = [holders_request(&user, &kept), vec!["KILL"]].concat();
+        let request = [holders_request(&user, &kept, among), vec!["KILL"]].concat();
         for reply in session.pool.each(&nodes, |it| it.call(&request)) {
             reply?;
         }

@@ -91,7 +91,8 @@ fn best(all: &[Explanation]) -> Evidence {
 impl Inquiry<'_> {
     /// One explanation for each database that the user may ask about.
     fn about_name(&mut self, name: &[u8], databases: &[u8]) -> Result<Vec<Explanation>, Error> {
-        let (mut all, mut refusal, mut open) = (Vec::new(), None, None::<Vec<u8>>);
+        let (mut all, mut refusal) = (Vec::new(), None);
+        let mut open: Option<Vec<u8>> = None;
         for &db in databases {
             if open.as_ref().is_some_and(|open| !open.contains(&db)) {
                 continue;

@@ -34,12 +34,16 @@ pub enum Multiplexed {
 }
 
 /// A connection that a proxy has made.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub struct Dial {
     /// The node's [round](crate::node::Node::dial_round) at that time.
     pub round: u64,
     /// The password that it has given.
     pub password: Option<larder_acl::PasswordMark>,
+    /// Its user, as last seen. After a change, a new connection must prove that the login still works.
+    pub user: Option<Arc<larder_acl::User>>,
+    /// Since when a newer connection is due.
+    pub owed_since: Option<larder_base::time::Millis>,
 }
 
 /// The owner's end of a trunk.

@@ -15,6 +15,8 @@ use crate::telemetry::troubles::Troubles;
 /// A proxy counts as silent during this part of its silence. A machine that is taken away cannot say goodbye, and TCP may take hours
 /// to notice.
 const SILENT_MS: std::ops::Range<i64> = 5000..300_000;
+/// A proxy that is heard needs only a moment for a new connection, or one pause after a refusal.
+const STRANDED_MS: i64 = 6000;
 /// A line of INFO names at most so many.
 const NAMED_MAX: usize = 10;
 
@@ -30,6 +32,15 @@ pub const COUNTS: &[Metric] = &[
         |s| Value::of(silent(s).len()),
     ),
     Metric::text("silent_proxies_names", "Those proxies, as name@address.", |s| listed(silent(s))),
+    Metric::gauge(
+        "stranded_proxies",
+        Number,
+        "Proxies that are connected, but have failed to connect again after a change of their user or of the certificates.",
+        |s| Value::of(stranded(s).len()),
+    ),
+    Metric::text("stranded_proxies_names", "Those proxies, as name@address.", |s| {
+        listed(stranded(s))
+    }),
     Metric::gauge(
         "refused_applications",
         Number,
@@ -60,6 +71,8 @@ pub struct Proxy {
     /// The time since its last sign of life.
     silent_ms: Option<i64>,
     owes_dial: bool,
+    /// It has owed the dial for too long.
+    is_stranded: bool,
 }
 
 /// Each proxy that answers, as `name@address`.
@@ -102,7 +115,8 @@ pub fn proxy_name(trunk: &Trunk) -> String {
 }
 
 fn proxies(snapshot: &Snapshot<'_>) -> BTreeMap<String, Proxy> {
-    let (mut all, node, now) = (BTreeMap::<String, Proxy>::new(), &snapshot.server.node, now());
+    let mut all = BTreeMap::<String, Proxy>::new();
+    let (node, now) = (&snapshot.server.node, now());
     let round = node.dial_round();
     for trunk in node.connected.proxies.lock().values() {
         let proxy = all.entry(proxy_name(trunk)).or_default();
@@ -111,7 +125,11 @@ fn proxies(snapshot: &Snapshot<'_>) -> BTreeMap<String, Proxy> {
         if trunk.pings(|it| it.is_heard(now)) {
             proxy.is_heard = true;
             proxy.clients += trunk.client_count();
-            proxy.owes_dial |= trunk.is_upgraded() && trunk.last_dial.lock().round != round;
+            if trunk.is_upgraded() {
+                let dial = trunk.last_dial.lock();
+                proxy.owes_dial |= dial.round != round;
+                proxy.is_stranded |= dial.owed_since.is_some_and(|at| now.since(at) > STRANDED_MS);
+            }
         }
     }
     all
@@ -120,6 +138,10 @@ fn proxies(snapshot: &Snapshot<'_>) -> BTreeMap<String, Proxy> {
 fn silent(snapshot: &Snapshot<'_>) -> Vec<String> {
     let is_silent = |it: &Proxy| it.silent_ms.is_some_and(|ms| SILENT_MS.contains(&ms));
     proxies(snapshot).into_iter().filter(|(_, it)| is_silent(it)).map(|(name, _)| name).collect()
+}
+
+fn stranded(snapshot: &Snapshot<'_>) -> Vec<String> {
+    proxies(snapshot).into_iter().filter(|(_, it)| it.is_stranded).map(|(name, _)| name).collect()
 }
 
 fn named(troubles: &Troubles) -> Value {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use larder_acl::PasswordMark;
+use larder_acl::{PasswordMark, User};
 use larder_base::Slot;
 use larder_base::address::Address;
 use larder_base::hash::KeyHasher;
@@ -36,6 +36,26 @@ use crate::system::log::verbose;
 const NEEDS_PASSWORD: &[u8] = b"-DENIED The proxy serves other addresses than loopback only if the user default has a password or is off\r\n";
 
 impl Server {
+    /// Asks the proxies to connect again if their user has changed, and notes since when each owes that.
+    pub fn watch_dials(&self, now: Millis) {
+        let (users, round) = (self.users.all(), self.node.dial_round());
+        let rules = |user: &User| user.describe(self.users.catalog);
+        for trunk in self.node.connected.proxies.lock().values() {
+            let mut dial = trunk.last_dial.lock();
+            if dial.round != round {
+                dial.owed_since.get_or_insert(now);
+            }
+            if let Some(seen) = &mut dial.user
+                && let Some(present) = users.find(seen.name()).filter(|it| !Arc::ptr_eq(it, seen))
+            {
+                if rules(present) != rules(seen) {
+                    self.node.connected.redials.fetch_add(1, Ordering::Relaxed);
+                }
+                *seen = Arc::clone(present);
+            }
+        }
+    }
+
     /// Whether proxies must take their clients elsewhere.
     pub fn is_leaving(&self) -> bool {
         self.shutdown.drain.orders().closed_ports == Scope::All

@@ -240,6 +240,7 @@ impl Worker {
             self.server.note_snapshot_memory();
             self.server.node.expire_messages(self.now);
             self.server.users.expire(self.now);
+            self.server.watch_dials(self.now);
         }
     }
 

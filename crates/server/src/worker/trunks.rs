@@ -125,8 +125,13 @@ impl Worker {
             let token = state.add_client(client);
             return self.close(state, token);
         };
-        session.log_in(user);
-        let dial = Dial { round: self.server.node.dial_round(), password: session.login.password };
+        session.log_in(Arc::clone(&user));
+        let dial = Dial {
+            round: self.server.node.dial_round(),
+            password: session.login.password,
+            user: Some(user),
+            owed_since: None,
+        };
         let (number, socket) = (session.id, Arc::clone(&connection.stream));
         let trunk = Trunk::new(
             (number, proxy),
@@ -140,7 +145,7 @@ impl Worker {
             let is_own = |it: &&Arc<Trunk>| {
                 it.proxy == trunk.proxy && it.socket.peer().host() == trunk.socket.peer().host()
             };
-            all.values().filter(is_own).for_each(|it| *it.last_dial.lock() = dial);
+            all.values().filter(is_own).for_each(|it| it.last_dial.lock().clone_from(&dial));
             drop(all);
             trunk.announce(self.server.directory_for(&trunk).encode());
         }

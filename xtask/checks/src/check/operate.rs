@@ -150,7 +150,7 @@ fn await_new_logins(world: &mut World) -> Result<()> {
     let (user, password) = (world.stage.app_user, world.stage.state().app_password.clone());
     world.eventually("old-password-held", |world| {
         for node in world.sites[HOME].iter().filter(|node| node.is_larder()) {
-            let holders = world.ask(node.port, &format!("CLIENT HOLDERS {user} {password}"))?;
+            let holders = world.ask(node.port, &format!("CLIENT HOLDERS {user} >{password}"))?;
             // An open connection has this age.
             ensure!(!holders.texts().contains(&"-1".to_owned()), "node {}: {holders}", node.port);
         }

@@ -7,7 +7,7 @@ use super::by_node::{self, is_set};
 use super::change::{self, Change};
 use super::held::Held;
 use super::{DEFAULT_USER, Way, answering, choose_way, lock, secret, sentinels, stored};
-use crate::operation::cut_off;
+use crate::operation::cut_off::{self, Among};
 use crate::operation::failure::{Failure, Remedy};
 use crate::operation::session::{Outcome, Plan, Session, Task};
 use crate::replies;
@@ -99,9 +99,10 @@ pub fn rotate_password(session: &mut Session, rotation: Rotation<'_>) -> Result<
     // The nodes and this tool switch by themselves.
     let own = session.pool.access().user.as_deref().unwrap_or(DEFAULT_USER);
     let is_for_clients = nodes.replicating.is_empty() && user != own;
-    if is_for_clients
-        && !(keeps_old || rotation.closes_holders)
-        && let Some(problem) = cut_off::holders(session, user, &[rotation.password.to_owned()])?
+    let among = if is_for_clients { Among::All } else { Among::Proxied };
+    let kept = vec![format!(">{}", rotation.password)];
+    if !(keeps_old || rotation.closes_holders)
+        && let Some(problem) = cut_off::holders(session, user, &kept, among)?
     {
         let first = match rotation.is_second_run {
             true => "Give them the new password, restart them, and run the command again.",
@@ -132,7 +133,7 @@ pub fn rotate_password(session: &mut Session, rotation: Rotation<'_>) -> Result<
         }
     }
     if rotation.closes_holders {
-        plan.tasks.push(cut_off::close_holders(user, vec![rotation.password.to_owned()]));
+        plan.tasks.push(cut_off::close_holders(user, kept, Among::All));
     }
     session.execute(&plan)
 }

@@ -51,8 +51,8 @@ fn requests_take_one_hop_with_the_rights_and_the_state_of_their_session() {
     cluster.expect("user set @0 shop >newer --yes", 0, &[]);
     client.ask("AUTH shop newer");
     for node in cluster.iter() {
-        assert!(!node.ask("CLIENT HOLDERS shop newer").texts().contains(&"-1".to_owned()));
-        assert_eq!(node.ask("CLIENT HOLDERS shop newer KILL"), 0);
+        assert!(!node.ask("CLIENT HOLDERS shop >newer").texts().contains(&"-1".to_owned()));
+        assert_eq!(node.ask("CLIENT HOLDERS shop >newer KILL"), 0);
     }
     assert_eq!(client.ask("EXISTS count:0 count:2"), 0);
     cluster.expect("user set @0 shop -get --yes", 0, &[]);

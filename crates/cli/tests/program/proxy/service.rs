@@ -38,7 +38,7 @@ fn a_password_is_not_retired_while_a_connection_holds_it() {
     switched.ask("AUTH shop new");
     let primary = fail_over(&cluster);
     until("the holder has moved", || node_of(&mut holder, &cluster) == primary);
-    assert_eq!(cluster[primary].ask("CLIENT HOLDERS shop new")[1], -1);
+    assert_eq!(cluster[primary].ask("CLIENT HOLDERS shop >new")[1], -1);
     cluster.expect(rotate, 1, &["could not connect again", "--close-holders"]);
     cluster.expect(&format!("{rotate} --close-holders"), 0, &[]);
     assert!(holder.is_closed());
@@ -70,6 +70,25 @@ fn declared_passwords_and_user_set_cut_no_client_off() {
     cluster.expect(&apply(r#", "closeHolders": ["user=shop"]"#), 0, &[]);
     assert!(first.is_closed());
     assert_eq!(second.ask("ACL WHOAMI"), "shop");
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_password_that_the_nodes_share_is_kept_for_the_clients_of_a_proxy() {
+    let cluster = cluster(1);
+    cluster.expect("user set @0 proxy on >own +client|proxy --yes", 0, &[]);
+    cluster.expect("rotate-password @0 --new-pass old --yes", 0, &[]);
+    cluster.folder.file("password", "own\n");
+    let file = cluster.folder.path("password").display().to_string();
+    let (port, options) = (free_ports(2), ["--user", "proxy", "--pass-file", &file]);
+    let _proxy = proxy_with(&cluster[0].address(), &cluster.folder, port, &options);
+    until("it listens", || Client::try_to(port).is_ok());
+    let mut client = Client::to(port);
+    assert_eq!(client.ask("AUTH old"), "OK");
+    let rotate = "rotate-password @0 -a old --new-pass new --yes";
+    cluster.expect(rotate, 1, &["could not connect again", "--keep-old"]);
+    drop(client);
+    cluster.expect_soon(rotate, 0, &[]);
 }
 
 #[test]
@@ -107,7 +126,13 @@ fn the_cluster_reports_a_proxy_that_cannot_connect_again_or_is_silent() {
     cluster.expect(&format!("{rotate} --keep-old"), 0, &[]);
     cluster.expect(rotate, 1, &["app@"]);
 
-    cluster.expect("user set @0 proxy <old --yes", 0, &[]);
+    for change in ["set @0 proxy <old", "set @0 proxy off", "delete @0 proxy", "unset @0 proxy"] {
+        cluster.expect(&format!("user {change} --yes"), 1, &["app@", "--close-holders"]);
+    }
+    cluster.expect("user set @0 proxy nocommands --yes", 0, &[]);
+    cluster.expect_soon("status @0", 1, &["cannot connect again", "app@"]);
+    write_folder("wrong");
+    cluster.expect("user set @0 proxy +client|proxy --yes", 0, &[]);
     cluster.expect("restart @0 --dry-run", 1, &["cannot connect again", "app@"]);
     cluster.expect_soon("status @0", 1, &["being refused: proxy@"]);
     write_folder("new");

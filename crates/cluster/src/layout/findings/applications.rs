@@ -17,6 +17,17 @@ pub(super) const KINDS: &[Kind] = &[
         }),
     },
     Kind {
+        name: "stranded_proxy",
+        verdict: Verdict::AtRisk,
+        meaning: "A proxy cannot open a new connection, so its applications are cut off when the open ones end.",
+        cure: "The proxy's log says why. Copy its folder again, or undo the last change of its user.",
+        find: Find::Names("stranded_proxies_names", |names| {
+            format!(
+                "These proxies cannot connect again, so the next restart of a node cuts their applications off: {names}. Their logs say why."
+            )
+        }),
+    },
+    Kind {
         name: "refused_logins",
         verdict: Verdict::AtRisk,
         meaning: "The logins of a user from one address have been refused for ten seconds or more.",
