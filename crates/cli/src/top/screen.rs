@@ -379,6 +379,6 @@ mod tests {
 
     #[test]
     fn a_key_cannot_command_the_terminal() {
-        assert_eq!(printable(b"it's \x1b[2J\xff"), "it's \\x1b[2J\\xff");
+        assert_eq!(printable(b"it's \x1b[2J\xff"), "it's \\u{1b}[2J\\xff");
     }
 }

@@ -84,7 +84,7 @@ const OFF_IN_CHART: [&str; 8] = [
     "if not (include \"larder.hasPassword\"",
     "if not (include \"larder.hasVolume\"",
     "if regexMatch `^v?0",
-    "if include \"larder.hasProxy\"",
+    "if include \"larder.hasHaproxy\"",
     ".Values.memcached",
 ];
 
