@@ -44,7 +44,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ENTRY,
         since: "0.1.0",
         summary: "Stores an entry, unless a newer version exists or the lease was lost.",
-        usage: "key entry milliseconds [TOKEN token [HOLDOFF milliseconds [tag ...]] | NEWER]",
+        usage: "key entry milliseconds [TOKEN token [HOLDOFF milliseconds [tag [tag ...]]] | NEWER]",
         ..Command::data(Group::String, set, Rules::LEASE.stands_for(&["set"]))
     },
     Command {

@@ -447,10 +447,6 @@ fn a_write_command_that_changes_nothing_is_not_noticed() {
 #[test]
 fn watchers_see_what_they_see_in_redis() {
     let quiet = [
-        "XADD k 1-1 f v; XSETID k 5-5",
-        "XADD k 1-1 f v; XGROUP CREATE k g 0",
-        "XADD k 1-1 f v; XGROUP CREATE k g 0; XREADGROUP GROUP g c STREAMS k >",
-        "XADD k 1-1 f v; XGROUP CREATE k g 0; XREADGROUP GROUP g c STREAMS k >; XACK k g 1-1",
         "SET k a; BITFIELD k OVERFLOW FAIL INCRBY u2 100 5",
         "DEL k; BITFIELD k OVERFLOW FAIL INCRBY u2 100 5",
         "SADD k a; SADD other a; SMOVE other k a",
@@ -461,4 +457,15 @@ fn watchers_see_what_they_see_in_redis() {
     let rewritten =
         ["SET k a; SET k a", "HSET k f 1; HSET k f 1", "DEL k; XGROUP CREATE k g 0 MKSTREAM"];
     assert_noticed(&rewritten, &Noticed { aborts: true, is_propagated: true, is_delivered: true });
+}
+
+#[test]
+fn watchers_see_changes_of_consumer_groups_as_in_valkey() {
+    let cases = [
+        "XADD k 1-1 f v; XSETID k 5-5",
+        "XADD k 1-1 f v; XGROUP CREATE k g 0",
+        "XADD k 1-1 f v; XGROUP CREATE k g 0; XREADGROUP GROUP g c STREAMS k >",
+        "XADD k 1-1 f v; XGROUP CREATE k g 0; XREADGROUP GROUP g c STREAMS k >; XACK k g 1-1",
+    ];
+    assert_noticed(&cases, &Noticed { aborts: true, is_propagated: true, is_delivered: true });
 }

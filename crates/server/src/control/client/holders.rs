@@ -21,7 +21,7 @@ pub(super) const HOLDERS: Command = Command {
     since: "0.9.0",
     complexity: "O(N) where N is the number of connections",
     summary: "Lists or closes the clients that have logged in as a user with any other password than these, or those of the node's files. PROXIED looks only at proxies and their clients.",
-    usage: "username [>password|#hash ...] [FILES] [PROXIED] [KILL]",
+    usage: "username [password-rule [password-rule ...]] [FILES] [PROXIED] [KILL]",
     ..ADMIN.with(Rules::LOCAL.secrets(Secrets::From(3)).stands_for(&["client|kill"]))
 };
 

@@ -121,7 +121,9 @@ fn is_refused(server: &Server, rules: &str, words: &[String]) -> bool {
     let mut session = new_session(now());
     session.log_in(user);
     assert!(run_as_sent(&mut session, server, &words.join(" ")));
-    let refused = session.out.starts_with(b"-NOPERM");
+    // A refused EXEC also discards its transaction, and says so first.
+    let discarded = b"-EXECABORT Transaction discarded because of: NOPERM";
+    let refused = session.out.starts_with(b"-NOPERM") || session.out.starts_with(discarded);
     assert_eq!(refused, judged, "{rules}: {words:?}: {}", String::from_utf8_lossy(&session.out));
     refused
 }
