@@ -14,6 +14,8 @@ use crate::replies;
 /// It allows for a proxy's pause after a refusal, and for its dial.
 const DIAL_WAIT_MAX: Duration = Duration::from_secs(8);
 const POLL: Duration = Duration::from_millis(250);
+/// The name of the proxy of `larder up` begins with this. That proxy gets each new password by itself.
+pub const EMBEDDED_PROXY: &str = "larder-up/";
 /// A message names at most so many.
 const NAMED_MAX: usize = 20;
 
@@ -108,6 +110,7 @@ pub(super) fn holders(
         }
         // A proxy is listed as `name@address`.
         ages.retain(|holder, _| among != Among::Proxies || holder.contains('@'));
+        ages.retain(|holder, _| !holder.starts_with(EMBEDDED_PROXY));
         if ages.is_empty() {
             return Ok(None);
         }

@@ -39,6 +39,7 @@ mod steps;
 mod weighing;
 pub(crate) mod window;
 
+pub use self::cut_off::EMBEDDED_PROXY;
 pub use consent::{Consents, Harm, Named, Risk};
 pub use database_kinds::set_databases;
 pub(crate) use database_kinds::{KindChange, unable_member};

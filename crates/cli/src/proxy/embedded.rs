@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use larder_admin::Address;
+use larder_admin::operation::EMBEDDED_PROXY;
 use larder_net::{Listener, TlsConfig, TlsFiles};
 use larder_proxy::{Failure, Settings};
 use larder_remote::Access;
@@ -39,7 +40,7 @@ impl Embedded {
         let for_clients = tls.clone().map(ClientTls::read).transpose()?;
         let access =
             move || Ok(Access { tls: tls.as_ref().map(TlsConfig::read).transpose()?, ..login() });
-        let name = format!("larder-up/{}", address.port());
+        let name = format!("{EMBEDDED_PROXY}{}", address.port());
         let dialer = Dialer::new(Source::Launcher(Box::new(access)), name);
         // Its further attempts would be a finding of the cluster.
         if let Some(seed) = seeds.first()

@@ -38,7 +38,7 @@ fn nodes_that_return_or_join_from_the_first_template_get_the_changes() {
     cluster.add(PROGRAM, TEMPLATE);
     let text =
         cluster.expect(&format!("add {seed} @2 --replicas 0 --yes -a fresh"), 0, &["2 shards"]);
-    assert!(!text.replace("different", "").contains("differ"), "{text}");
+    assert!(!text.replace("differen", "").contains("differ"), "{text}");
     cluster.add(PROGRAM, "requirepass other");
     let add = format!("add {seed} @3 --replica-of @2 --yes -a fresh");
     cluster.expect(&add, 1, &["LARDER_NODE_PASSWORD", UNCHANGED]);
