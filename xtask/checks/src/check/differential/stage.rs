@@ -4,6 +4,7 @@
 //! A connection that may be blocked is released by CLIENT UNBLOCK before it goes on. One that may have
 //! been sent messages is drained up to a fence, a PING with a text of its own, before anything else.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,9 @@ const BATCH: usize = 500;
 const SPILLED_BATCH: usize = 6;
 /// Length of a pause: longer than the short deadlines that the generator sets.
 const PAUSE: Duration = Duration::from_millis(4);
+/// For Larder, as for Valkey 9.2, these change a watched stream. For Redis they do not.
+const GROUP_COMMANDS: [&[u8]; 6] =
+    [b"XGROUP", b"XREADGROUP", b"XACK", b"XCLAIM", b"XAUTOCLAIM", b"XSETID"];
 const FENCE: &[u8] = b"~fence~";
 
 /// The two servers.
@@ -61,6 +65,8 @@ struct Lane {
     ids: [String; 2],
     /// Commands queued since MULTI.
     queued: Option<Vec<Words>>,
+    /// The keys that it has watched since its last EXEC.
+    watched: Words,
     /// Messages may come.
     noisy: bool,
     /// Those that came and were not compared yet.
@@ -78,6 +84,10 @@ pub struct Stage<'s> {
     control: [Client; 2],
     lanes: Vec<Lane>,
     found: Option<Difference>,
+    /// That difference is deliberate, but a transaction runs on only one server, so nothing later can be compared.
+    has_diverged: bool,
+    /// The arguments of all [`GROUP_COMMANDS`] so far, and so their keys.
+    grouped: BTreeSet<Vec<u8>>,
     /// What was compared.
     pub coverage: Coverage,
 }
@@ -95,7 +105,18 @@ impl<'s> Stage<'s> {
         let coverage = Coverage::default();
         let (found, lanes_max) = (None, lanes);
         let lanes = Vec::new();
-        let mut stage = Stage { servers, waivers, version, wait, control, lanes, found, coverage };
+        let mut stage = Stage {
+            servers,
+            waivers,
+            version,
+            wait,
+            control,
+            lanes,
+            found,
+            has_diverged: false,
+            grouped: BTreeSet::new(),
+            coverage,
+        };
         // The libraries are deleted one by one, because FUNCTION FLUSH can crash Redis 7.4.7.
         let deletions = (0..LIBRARIES).map(|number| format!("FUNCTION DELETE lib{number}"));
         for command in ["FLUSHALL", "SCRIPT FLUSH"].map(str::to_owned).into_iter().chain(deletions)
@@ -130,6 +151,7 @@ impl<'s> Stage<'s> {
             wires,
             ids,
             queued: None,
+            watched: Words::new(),
             noisy: false,
             messages: Default::default(),
             waiting: None,
@@ -144,14 +166,14 @@ impl<'s> Stage<'s> {
             self.group(at, &events[at..at + len])
                 .with_context(|| format!("at {}", line(&events[at].words)))?;
             if self.found.is_some() {
-                return Ok(self.found.take());
+                return Ok(self.found.take().filter(|_| !self.has_diverged));
             }
             at += len;
         }
         for lane in 0..self.lanes.len() {
             self.settle(lane, events.len())?;
         }
-        Ok(self.found.take())
+        Ok(self.found.take().filter(|_| !self.has_diverged))
     }
 
     /// Leaves nothing behind on the servers: no subscription, nobody blocked.
@@ -388,7 +410,7 @@ impl<'s> Stage<'s> {
         let none = Words::new();
         let [ours, oracle] = frames;
         for position in 0..ours.len().max(oracle.len()) {
-            let queued = &mut self.lanes[lane].queued;
+            let Lane { queued, watched, .. } = &mut self.lanes[lane];
             let left = ours.get(position).map_or(&b""[..], Vec::as_slice);
             let right = oracle.get(position).map_or(&b""[..], Vec::as_slice);
             let number = position.min(words.len().max(1) - 1);
@@ -402,11 +424,25 @@ impl<'s> Stage<'s> {
                 } else {
                     difference(words, left, right).map(|pair| (words.clone(), pair))
                 };
-            if let Some((words, (ours, oracle))) = unequal
-                && !self.waivers.cover(&words, &ours, &oracle)
-            {
-                self.found = Some(Difference { at: event, words, ours, oracle });
-                return Ok(());
+            if let Some((words, (ours, oracle))) = unequal {
+                let is_waived = self.waivers.cover(&words, &ours, &oracle);
+                let is_aborted_by_group = words == [b"EXEC"]
+                    && matches!(left, b"*-1\r\n" | b"_\r\n")
+                    && watched.iter().any(|key| self.grouped.contains(key));
+                self.has_diverged |= is_aborted_by_group
+                    || is_waived && [left, right].contains(&&b"+QUEUED\r\n"[..]);
+                if self.has_diverged || !is_waived {
+                    self.found = Some(Difference { at: event, words, ours, oracle });
+                    return Ok(());
+                }
+            }
+            match words.split_first() {
+                Some((name, keys)) if name == b"WATCH" => watched.extend_from_slice(keys),
+                Some((name, _)) if name == b"EXEC" && !right.starts_with(b"-") => watched.clear(),
+                Some((name, rest)) if GROUP_COMMANDS.contains(&&name[..]) => {
+                    self.grouped.extend(rest.iter().cloned());
+                }
+                _ => {}
             }
             note(queued, words, right);
             if right != b"+QUEUED\r\n" {
