@@ -133,7 +133,10 @@ async fn a_load_from_before_a_failed_invalidation_is_not_stored() {
     let outage = Outage::new().await;
     let cache: Cache<u64> = patient(&outage.client, "row");
     // Only the deletion is refused: the old load could still store its value.
-    outage.server.ask("acl setuser app -del -cache.invalidate");
+    outage.server.ask("acl setuser app -del");
+    if outage.server.ask("acl cat write").contains("cache.invalidate") {
+        outage.server.ask("acl setuser app -cache.invalidate");
+    }
     let fail = async { assert!(cache.invalidate("k").await.is_err()) };
     assert_eq!(read_during_load(&cache, &lasting(), fail).await, (2, Source::Loader));
 }

@@ -17,15 +17,16 @@ impl Core {
     /// An outbound link has got an answer. The peer skips light frames until it knows this node, so the count is repeated, ever
     /// more seldom.
     pub(super) fn send_message_count(&mut self, link: LinkId) {
-        if let Some((base, last)) = self.message_count
-            && self
-                .links
-                .get(link)
-                .is_some_and(|it| it.reads_numbers && it.answers.is_power_of_two())
+        if self.links.get(link).is_some_and(|it| it.reads_numbers && it.answers.is_power_of_two())
+            && let Some(count) = self.message_count
         {
-            let bytes = bus::encode_message_count(base, last).into();
-            self.push(Action::Send { link, frame: Frame { bytes, lane: Lane::Messages } });
+            self.send_count(link, count);
         }
+    }
+
+    fn send_count(&mut self, link: LinkId, (base, last): (u64, u64)) {
+        let bytes = bus::encode_message_count(base, last).into();
+        self.push(Action::Send { link, frame: Frame { bytes, lane: Lane::Messages } });
     }
 
     /// Sends a message to all nodes, or to those of this shard. Newer nodes get it without the full header.
@@ -36,6 +37,8 @@ impl Core {
         sharded: bool,
         number: Option<u64>,
     ) {
+        let before_first =
+            self.message_count.filter(|(base, last)| base == last && number.is_some());
         if let Some(((_, last), number)) = self.message_count.as_mut().zip(number) {
             *last = number;
         }
@@ -54,6 +57,12 @@ impl Core {
         let full: Vec<NodeKey> = full.into_iter().map(|node| node.key).collect();
         let reads_numbers = |id: &LinkId| self.links.get(*id).is_some_and(|it| it.reads_numbers);
         let (numbered, plain): (Vec<LinkId>, _) = light.into_iter().partition(reads_numbers);
+        // A peer that has skipped all counts so far would take the first number for a gap, and close its subscribers at their next move.
+        if let Some(count) = before_first {
+            for link in &numbered {
+                self.send_count(*link, count);
+            }
+        }
         for (links, number) in [(numbered, number), (plain, None)] {
             if links.is_empty() {
                 continue;
