@@ -34,7 +34,7 @@ pub mod worker_messages;
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
 use larder_base::hash::KeyHasher;
 use larder_base::rng::Rng;
@@ -101,6 +101,8 @@ pub struct Node {
     pub lanes: Arc<()>,
     /// A proxy has connected, so this node has forwarding clients even without a port for them.
     pub has_met_proxy: AtomicBool,
+    /// The uptime in milliseconds until which it keeps messages for a first proxy, or 0.
+    expects_proxies_until: AtomicI64,
     /// The bound on the memory that snapshots add.
     pub budget: Budget,
     /// The running syncs, saves and slot moves.
@@ -205,6 +207,7 @@ impl Node {
             messages_bytes: AtomicUsize::new(0),
             lanes: Arc::default(),
             has_met_proxy: AtomicBool::new(false),
+            expects_proxies_until: AtomicI64::new(0),
             budget: Budget::default(),
             long_work: long_work::LongWork::default(),
             stalls: stalls::Stalls::default(),

@@ -76,6 +76,7 @@ pub fn start(
         )
     })?;
     core.number_messages(server.node().messages.lock().last_own());
+    server.node().expect_proxies();
     let summary = server.first_settings_summary().encode();
     core.handle(cluster.clock(), Event::AnnounceSettings { summary, is_urgent: false });
     // A client that asks before the first turn is told what the node knows already.
