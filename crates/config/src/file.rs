@@ -73,7 +73,7 @@ impl Line {
         match name.to_ascii_lowercase().as_str() {
             "loadmodule" => lacking::module(&words).map(drop),
             "rename-command" => take_rename(config, &words),
-            // What it says is for whoever knows the commands: see `each_user`.
+            // Parsing the rules needs the command table, so callers do that with `each_user`.
             "user" if !words.is_empty() => Ok(()),
             "user" => Err("Bad directive or wrong number of arguments".to_owned()),
             retired if RETIRED.contains(&retired) && words.len() == 1 => Ok(()),

@@ -1,9 +1,9 @@
 //! Lets a replica that nobody reads apply its stream in batches. At a few thousand writes a second, waking up for each costs it
 //! several times the work of the write, and delays the primary's reply where they share cores.
 //!
-//! The primary sends as always, so a waiting write is in the replica's socket, and as safe as before. Only the replica's thread sleeps
-//! on, until a period has passed or many bytes have come. Whoever waits for the replica ends that: the primary's request for an
-//! acknowledgement, and any packet on the bus. A primary sends such a packet with its first request after a pause.
+//! The primary sends as always, so a waiting write is in the replica's socket, and as safe as before. The replica's thread sleeps
+//! until a period has passed or enough bytes have arrived. It wakes early for the primary's request for an acknowledgement, and for
+//! any packet on the bus. A primary sends such a packet with its first request after a pause.
 
 use std::sync::Arc;
 use std::time::Duration;

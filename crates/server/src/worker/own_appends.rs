@@ -1,7 +1,8 @@
 //! Lets a worker's thread write the AOF, although a hanging disk must not stop the event loop: a handover needs it, and reads go on.
 //!
-//! A blocked write cannot be interrupted. So the thread first puts its worker on a bench. If the main thread finds it there for too
-//! long, a stand-in takes it and turns its loop until the write has returned. Waking the AOF's thread for each write instead would
+//! A blocked write cannot be interrupted. So the thread first parks its worker in a shared slot, the bench. If the write takes too long,
+//! the main thread starts a replacement thread, the stand-in, which runs the event loop until the write has returned.
+//! Waking the AOF's thread for each write instead would
 //! almost double the time of a SET.
 
 use std::sync::Arc;

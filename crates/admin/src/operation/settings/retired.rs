@@ -40,7 +40,7 @@ pub(super) fn guard(
             }
             _ => continue,
         };
-        // Whoever ends a user means to lock its clients out, but hardly all applications behind a proxy.
+        // Deleting or disabling a user is meant to lock out its clients. Only a proxy's user is guarded, because all applications depend on it.
         let (among, cure) = match kept {
             None => (Among::Proxies, KEEP_USER),
             Some(_) if *name == own => (Among::Proxied, KEEP_PASSWORD),
