@@ -44,18 +44,16 @@ pub struct Omitted {
     pub values: Vec<OmittedValue>,
     /// The sum of their [growth](OmittedValue::growth).
     pub bytes: usize,
-    /// Beyond this sum, all values but the first are copied.
-    pub bytes_max: usize,
+    /// Values are copied unless this is set.
+    pub is_allowed: bool,
     /// Shorter values are copied.
     pub value_bytes_min: usize,
 }
 
 impl Omitted {
-    /// Answers a stored string, without a copy if the limit allows that.
+    /// Answers a stored string, without a copy if that is allowed.
     pub fn answer(&mut self, reply: &mut Reply<'_>, stored: &Arc<Vec<u8>>) {
-        let is_first = self.values.is_empty() && self.bytes_max > 0;
-        let fits = is_first || self.bytes.saturating_add(stored.len()) <= self.bytes_max;
-        if !fits || stored.len() < self.value_bytes_min {
+        if !self.is_allowed || stored.len() < self.value_bytes_min {
             return reply.bulk(stored);
         }
         let value = OmittedValue::write(reply, stored, stored.len());

@@ -4,6 +4,7 @@
 //! - Parts for one slot are under way on only one link at a time, so they run in order.
 //! - A refused part did not run. It is repeated until its deadline, unless a later part for the same key has run meanwhile.
 //! - A write that was sent and not answered is never repeated (`loss`).
+//! - A large reply to a read is passed on while it arrives (`pieces`).
 //! - Invalidations do not wait long behind a reply (`overtaking`).
 //! - Parts that wait for an owner keep their order with those of other clients (`order`).
 //!
@@ -16,6 +17,7 @@ mod blocking;
 mod loss;
 mod order;
 mod overtaking;
+mod pieces;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,6 +32,8 @@ use self::blocking::Interrupt;
 pub use self::loss::Lost;
 use self::order::Standing;
 use self::overtaking::Copies;
+pub use self::pieces::Broken;
+use self::pieces::Passed;
 use crate::frame::{HOME_IS_AWAY, TIMED_OUT, error};
 use crate::join::{Join, Joined, Plan};
 use crate::line::Member;
@@ -243,6 +247,8 @@ pub struct Queue {
     recalled: Vec<u8>,
     /// The invalidations that may overtake the pending replies, in their order.
     copies: Vec<Copies>,
+    /// See [`Queue::pass_pieces`].
+    passed: Option<Passed>,
 }
 
 impl Queue {
@@ -277,7 +283,10 @@ impl Queue {
         let depends = |progress: &Progress| {
             progress.link() == Some(link) || progress.is_unsent() && progress.is_queued
         };
-        self.places.front().is_none_or(|place| place.parts.iter().any(depends))
+        self.places.front().is_none_or(|place| match self.next_needed_part() {
+            Some(needed) => place.parts.get(needed).is_some_and(depends),
+            None => place.parts.iter().any(depends),
+        })
     }
 
     /// Whether a request for this slot has yet to run elsewhere.
@@ -442,7 +451,8 @@ impl Queue {
         self.is_timed = self.places.front().is_some_and(|place| place.interrupt.is_some());
         self.pass_interrupt(network);
         for at in 0..self.places.len() {
-            for part in 0..self.places.get(at).map_or(0, |place| place.parts.len()) {
+            let mut steps = 0..;
+            while let Some(part) = steps.next().and_then(|it| self.places.get(at)?.nth_to_send(it)) {
                 let ticket = Ticket { place: self.first + at as u64, part };
                 if let Some(reply) = self.try_part(ticket, network, now) {
                     given_up += u64::from(!reply.is_empty());
@@ -671,6 +681,14 @@ impl Queue {
 }
 
 impl Place {
+    /// The parts of a split read leave in the order of its keys, in which their replies can be passed on.
+    fn nth_to_send(&self, step: usize) -> Option<usize> {
+        match self.read_order() {
+            Some(order) => order.get(step).copied(),
+            None => (step < self.parts.len()).then_some(step),
+        }
+    }
+
     /// The open parts that concern one slot or any, with their positions.
     fn unfinished(&self, slot: Option<Slot>) -> impl Iterator<Item = (usize, &Progress)> {
         let positions =

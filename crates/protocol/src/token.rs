@@ -136,6 +136,14 @@ pub struct Framer {
 }
 
 impl Framer {
+    /// Lets the caller remove the whole tokens of an incomplete reply from its input, apart from the first `kept` bytes. Returns where
+    /// they end, or `None` if there are none.
+    pub fn forget_after(&mut self, kept: usize) -> Option<usize> {
+        let removed = self.at.checked_sub(kept).filter(|count| *count > 0)?;
+        self.searched = self.searched.saturating_sub(removed);
+        Some(std::mem::replace(&mut self.at, kept))
+    }
+
     /// The length of the reply at the beginning of `input`, or `None` if it is incomplete. After `None`, the next call must get
     /// the same bytes again, followed by more.
     ///

@@ -8,6 +8,7 @@ mod deployed;
 mod faults;
 mod following;
 mod json;
+mod large_replies;
 mod leaving;
 mod listening;
 mod neighbours;

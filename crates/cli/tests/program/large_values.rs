@@ -68,7 +68,6 @@ fn large_replies_keep_their_order_and_their_moment_when_the_socket_is_full() {
 
 #[test]
 fn mget_and_cache_get_mix_large_values_with_other_replies() {
-    // With the limit, some values of an MGET are copied and others are not.
     for (workers, maxmemory) in [(1, "0"), (2, "0"), (1, "100mb"), (2, "100mb")] {
         let server = larder().option("workers", workers).option("maxmemory", maxmemory).start();
         let (mut client, mut large, medium) = (server.connect(), value(999_999), value(40_000));
@@ -100,8 +99,9 @@ fn mget_and_cache_get_mix_large_values_with_other_replies() {
 
 #[test]
 fn an_mget_of_large_values_takes_no_memory_or_thread_and_is_logged_with_its_size() {
-    let (server, value) = (larder().option("workers", 2).start(), value(1_000_000));
-    let mut client = server.connect();
+    // The reply is larger than the whole budget for working memory.
+    let server = larder().option("workers", 2).option("maxmemory", "32mb").start();
+    let (mut client, value) = (server.connect(), value(1_000_000));
     client.ask([b"SET".as_slice(), b"a", &value]);
     let long_requests = server.figure("long_requests_started");
     client.send(format!("MGET{}", " a".repeat(40)));

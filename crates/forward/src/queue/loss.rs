@@ -2,11 +2,11 @@
 //!
 //! A write that was sent and not answered is never repeated. If it is the client's only such request, the client is closed, as
 //! a lone server would do by dying. But many clients repeat a whole pipeline after that. So where other writes have run, the
-//! connection stays, and only the unanswered write gets an error.
+//! connection stays, and only the unanswered write gets an error. A read is repeated, unless the client has a part of its reply.
 
 use larder_base::time::Millis;
 
-use super::{Place, Progress, Queue, State, Ticket};
+use super::{Passed, Place, Progress, Queue, State, Ticket};
 use crate::frame::{UNCERTAIN, error};
 use crate::part::LinkId;
 
@@ -17,7 +17,7 @@ pub enum Lost {
     Harmless,
     /// It may have written, and its reply says so.
     Uncertain,
-    /// It may have written. The client gets only replies before it, and must be closed.
+    /// It may have written, or its reply has begun. The client gets only replies before it, and must be closed.
     CutOff,
 }
 
@@ -30,6 +30,11 @@ impl Queue {
         (now, patience_ms): (Millis, i64),
         always_closes: bool,
     ) -> Lost {
+        if matches!(self.passed, Some(Passed::Whole)) && ticket.place == self.first {
+            self.hold_back(out);
+            self.cut_off(0);
+            return Lost::CutOff;
+        }
         let Some(progress) = self.progress_mut(ticket) else { return Lost::Harmless };
         let State::Sent(link, since) = progress.state else { return Lost::Harmless };
         if let Some(failure) = progress.lost_position(since, now) {
@@ -93,6 +98,7 @@ impl Queue {
                 position = self.places.range(..position).position(is_overtaken).unwrap_or(position);
             }
         }
+        self.passed.take_if(|_| self.places.is_empty());
         // The end of its connection makes the client drop its cache.
         self.copies = Vec::new();
     }

@@ -68,7 +68,7 @@ impl Queue {
         self.copies.iter_mut().for_each(|copies| _ = copies.since.get_or_insert(now));
         let Some(since) = self.copies.first().and_then(|copies| copies.since) else { return false };
         // The system's clock can jump in both directions.
-        if now.since(since).abs() < PATIENCE_MS {
+        if now.since(since).abs() < PATIENCE_MS || self.is_mid_reply() {
             return true;
         }
         self.copies.iter_mut().for_each(|copies| out.extend(std::mem::take(&mut copies.bytes)));

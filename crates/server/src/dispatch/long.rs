@@ -52,9 +52,9 @@ pub(super) fn leaves(
     is_long
 }
 
-/// The cost of a data command that may leave `omitted_max` bytes of large values out of its reply.
+/// The cost of a data command that may leave large values out of its reply.
 #[inline]
-pub(super) fn estimate(request: &Request<'_>, view: &View<'_>, omitted_max: usize) -> Estimate {
+pub(super) fn estimate(request: &Request<'_>, view: &View<'_>, omits_values: bool) -> Estimate {
     /// A walk holds a key's name twice, and all names may match.
     const KEY_BYTES: usize = 64;
     let mut estimate = request.estimate(view);
@@ -67,7 +67,7 @@ pub(super) fn estimate(request: &Request<'_>, view: &View<'_>, omitted_max: usiz
         estimate.nanos = 0;
     } else if estimate.nanos >= LONG_NANOS
         && estimate.bytes >= INLINE_TEXT_MAX
-        && (estimate.bytes < omitted_max || omitted_max > 0 && request.keys.len() == 1)
+        && omits_values
     {
         // The bytes stay, because a request that is still long copies its values on the other thread.
         estimate.nanos = nanos_without_large_values(request, view);

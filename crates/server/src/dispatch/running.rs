@@ -375,7 +375,7 @@ impl CommandRunner<'_> {
         let takes_all = exclusive && request.entry.command.flags.has(Flags::WHOLE_KEYSPACE);
         let other_slots = takes_all.then(|| routing::other_slots(server, session, request));
         // Other workers can reach the output before the exclusive section ends.
-        let omitted_max = if exclusive { 0 } else { session.running.omitted.bytes_max };
+        let omits_values = !exclusive && session.running.omitted.is_allowed;
         let listable = super::listings::filter_for(server, session, request);
         let reply = Reply::new(&mut session.out, session.version);
         let view = || keyspace.view_none(settings, db, now_before);
@@ -395,7 +395,7 @@ impl CommandRunner<'_> {
             }
             let (scheduler, running) = (&server.node.scheduler, &mut session.running);
             let estimate = |view: &View<'_>| {
-                expected = long::estimate(request, view, omitted_max);
+                expected = long::estimate(request, view, omits_values);
                 expected
             };
             if !exclusive && long::leaves(scheduler, running, keys, estimate) {
@@ -405,7 +405,7 @@ impl CommandRunner<'_> {
         self.now = keys.keep_time(now);
         keys.serve(session.modes.no_touch, session.running.offered.as_ref());
         execution.set_listable(listable);
-        if omitted_max > 0 {
+        if omits_values {
             execution.omit_into(&mut session.running.omitted);
             reserve_for_values(execution.reply(), request.keys.len(), expected);
         }

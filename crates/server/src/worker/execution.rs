@@ -113,7 +113,7 @@ impl Requests for Resp<'_> {
             }
             worker.run_one(state, client, token, (parsed, batch), args)
         })??;
-        if client.session.running.omitted.bytes_max > 0 {
+        if client.session.running.omitted.is_allowed {
             let values = std::mem::take(&mut client.session.running.omitted).values;
             if !values.is_empty() {
                 large_values::send(&worker.server, &mut client, &mut state.stats, &values);

@@ -8,16 +8,14 @@ use smallvec::SmallVec;
 
 use crate::client::connection::Client;
 use crate::client::output;
-use crate::client::session::Via;
 use crate::server::Server;
 use crate::telemetry::stats::Stats;
 
 /// Lets the client's next request leave large values out of its reply, if [`send`] can follow directly.
 pub(super) fn allow_omitting(server: &Server, Client { connection, session }: &mut Client) {
-    // A link may edit a reply.
-    if connection.replies.is_empty() && session.via != Via::Link {
+    if connection.replies.is_empty() {
         let omitted = &mut session.running.omitted;
-        omitted.bytes_max = server.node.ledger.room_for_values();
+        omitted.is_allowed = server.node.ledger.room_for_values() > 0;
         // A value from the storage tier belongs to the reply alone, and is charged only at the next review.
         let is_tiered = server.node.engine.restrictions.has(Restriction::Tiered);
         omitted.value_bytes_min = if is_tiered { larder_store::cold::SHARED_BYTES_MIN } else { 0 };

@@ -1,5 +1,5 @@
-//! A forwarded reply is gathered whole before its client gets it, and its size is not known ahead. While memory is short, large ones
-//! are therefore gathered one at a time, the oldest first.
+//! A forwarded value is gathered whole before its client gets it, and so is the reply to a write or a script. Their sizes are not known
+//! ahead. While memory is short, large ones are therefore gathered one at a time, the oldest first.
 //!
 //! A client keeps others back only while it asks for more. Its owner may be waiting for memory that the reply to a later client
 //! holds there, so a strict order could deadlock.

@@ -169,8 +169,8 @@ fn key_of(user: &[u8], bytes: &[u8]) -> Option<u64> {
 }
 
 impl Ledger {
-    /// How many more bytes of stored values a reply may refer to. Evicting such a value frees nothing, so clients that stop
-    /// reading must not hold much of the cache.
+    /// How many more bytes of stored values replies may refer to, before further replies must copy theirs and wait for room.
+    /// Evicting such a value frees nothing, so clients that stop reading must not hold much of the cache.
     pub fn room_for_values(&self) -> usize {
         (self.room() / 2).saturating_sub(self.shared.value_bytes.load(Relaxed))
     }
