@@ -145,8 +145,9 @@ impl Forwarder {
             && self.links.is_empty()
     }
 
+    /// Whether requests wait for a node or for their time.
     #[inline]
-    fn has_waiting(&self) -> bool {
+    pub fn has_waiting(&self) -> bool {
         !self.waiting.is_empty() || !self.timed.is_empty()
     }
 

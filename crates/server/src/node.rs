@@ -4,6 +4,7 @@
 
 pub mod background;
 pub mod budget;
+pub mod calm;
 pub mod census;
 pub mod certificates;
 pub mod chores;
@@ -107,6 +108,8 @@ pub struct Node {
     pub budget: Budget,
     /// The running syncs, saves and slot moves.
     pub long_work: long_work::LongWork,
+    /// Whether periodic jobs may sleep longer.
+    pub calm: Arc<calm::Calm>,
     /// Whether the workers answer.
     pub stalls: stalls::Stalls,
     /// The accounts of working memory.
@@ -201,6 +204,7 @@ impl Node {
             functions: FunctionRegistry::default(),
             scripts: AllScripts::default(),
             census: RwLock::default(),
+            calm: Arc::default(),
             messages: Mutex::new(larder_forward::messages::History::new(
                 crate::system::clock::now(),
             )),
@@ -380,6 +384,7 @@ impl Node {
     /// Tells everybody to end.
     pub fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
+        self.calm.stir();
         for worker in self.workers.iter() {
             worker.mailbox.wake();
         }

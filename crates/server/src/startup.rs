@@ -7,6 +7,7 @@ pub mod launcher;
 pub mod memcached;
 mod plain_members;
 pub mod rehearsal;
+mod timer;
 
 use std::io;
 use std::path::Path;
@@ -21,6 +22,7 @@ use larder_net::{Mailbox, Reactor, TlsConfig};
 use larder_persist::folder::Load;
 
 use self::memcached::AsMemcached;
+use self::timer::Timer;
 use crate::cluster;
 use crate::config::{Config, RawConfig, Supervision};
 use crate::control::{settings, table};
@@ -37,6 +39,7 @@ use crate::server::validation::{self, without_tls};
 use crate::server::{Server, acl_file, held_settings, liveness, protected_mode, shutdown};
 use crate::system::delays::{Passing, stretch};
 use crate::system::descriptors::clients_possible;
+use crate::system::clock;
 use crate::system::log::{notice, warning};
 use crate::system::supervisor::Supervisor;
 use crate::system::threads;
@@ -150,9 +153,10 @@ fn run(
     server.durability.load_progress.begin(0);
     server.node.engine.restrictions.set(Restriction::Loading, true);
     lifecycle::prepare(&*server);
-    let signalled = watch_signals()?;
+    let mut timer =
+        Timer::new(&server).map_err(|error| format!("Cannot watch for signals: {error}"))?;
     if let Some(memcached) = &memcached {
-        memcached.watch_signals(&signalled)?;
+        memcached.watch_signals(&timer.signalled)?;
     }
     crate::http::start(&server)?;
     notice(&format!("PID: {} - Server initialized", std::process::id()));
@@ -162,7 +166,7 @@ fn run(
     let mut workers = Workers { idle: reactors, running: Vec::new(), benches: Vec::new() };
     let mut voter = None;
     let has_loaded =
-        load_unless_ended(&server, &signalled, (&mut workers, &mut voter), supervisor)?;
+        load_unless_ended(&server, &timer.signalled, (&mut workers, &mut voter), supervisor)?;
     let mut bus = None;
     if has_loaded {
         crate::http::history::skip_replay(&server);
@@ -183,7 +187,7 @@ fn run(
         shutdown::review_drain(&server);
         announce(&server);
         crate::startup::launcher::start_reports(&server)?;
-        keep_running(&server, &signalled, &workers, supervisor, memcached, features);
+        keep_running(&server, &mut timer, &workers, supervisor, memcached, features);
     }
     supervisor.stopping();
     workers.join()?;
@@ -341,15 +345,15 @@ fn keep_data(server: &Arc<Server>) {
 /// What is due from time to time, until the end.
 fn keep_running(
     server: &Arc<Server>,
-    signalled: &AtomicUsize,
+    timer: &mut Timer,
     workers: &Workers,
     supervisor: Supervisor,
     mut memcached: Option<AsMemcached>,
     mut features: features::Features,
 ) {
-    /// Each round costs an idle server a waking.
-    const ROUND: Duration = Duration::from_millis(100);
-    let mut rounds = 0u32;
+    /// A little less than a second, so that each second has one such round at any pace.
+    const SLOW_ROUND: Duration = Duration::from_millis(950);
+    let (mut rounds, mut slow_round_at) = (0u32, clock::Instant::now());
     let mut shown = None;
     let mut unaware = Some(supervisor);
     let mut charts = crate::http::history::Recorder::start(server);
@@ -361,7 +365,8 @@ fn keep_running(
             supervisor.ready();
         }
         rounds = rounds.wrapping_add(1);
-        if rounds.is_multiple_of(10) {
+        if slow_round_at.elapsed() >= SLOW_ROUND {
+            slow_round_at = clock::Instant::now();
             report_work(server, supervisor, &mut shown);
             save::tick(&**server);
             server.review_readers();
@@ -397,14 +402,13 @@ fn keep_running(
         if let Some(charts) = &mut charts {
             charts.tick();
         }
-        shutdown::sleep(server, ROUND);
+        timer.sleep(server);
         if server.node.stopping.load(Ordering::Acquire) {
             // A second signal, as a supervisor sends it after SHUTDOWN, asks for nothing more to be saved.
             return;
         }
-        match signalled.swap(0, Ordering::AcqRel) {
-            0 => {}
-            signal => shutdown::ask_by_signal(server, i32::try_from(signal).unwrap_or(0)),
+        if let Some(signal) = timer.take_signal() {
+            shutdown::ask_by_signal(server, signal);
         }
         shutdown::tick(server);
         cluster::sentinel::review_switch(&**server);
@@ -567,21 +571,6 @@ fn lower_maxclients(config: &mut Config, workers: usize) {
         ));
         *config = lowered;
     }
-}
-
-/// The last signal to end that came; 0 = none.
-fn watch_signals() -> Result<Arc<AtomicUsize>, String> {
-    let watching_failed = |error| format!("Cannot watch for signals: {error}");
-    let signalled = Arc::new(AtomicUsize::new(0));
-    for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
-        let number = usize::try_from(signal).unwrap_or(0);
-        signal_hook::flag::register_usize(signal, Arc::clone(&signalled), number)
-            .map_err(watching_failed)?;
-    }
-    // The terminal that it was started from may close: left alone, that signal ends a program at once, unsaved.
-    signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::default())
-        .map_err(watching_failed)?;
-    Ok(signalled)
 }
 
 fn random() -> Result<u64, String> {

@@ -332,11 +332,17 @@ impl Worker {
         if self.waits.has_woken() {
             self.serve_woken(&mut state);
         }
+        if state.stats.commands != commands {
+            server.node.calm.stir();
+        }
+        if self.idling.awaits_beat && !server.node.calm.is_calm() {
+            *next_tick = self.plan_tick();
+        }
         if Instant::now() >= *next_tick {
             let ticked = Ticks::now();
             self.tick(&mut state);
             state.stats.tick_nanos += Ticks::now().nanos_since(ticked);
-            *next_tick = Instant::now() + self.period();
+            *next_tick = self.plan_tick();
         } else if self.sweeper.again.is_some_and(|again| again <= Instant::now()) {
             self.sweep(&mut state);
         }
@@ -416,7 +422,11 @@ impl Worker {
         /// Looks before sleeping where several workers share the cores, half a microsecond each.
         const LOOKS: u32 = 8;
         if let Some(wait) = self.untimed_wait() {
-            return self.reactor.poll(wait, events).map(drop);
+            let mut poll = || self.reactor.poll(wait, events).map(drop);
+            return match (wait, self.server.node.workers.get(self.number)) {
+                (Wait::Forever, Some(handle)) => handle.while_dormant(poll),
+                _ => poll(),
+            };
         }
         if self.idling.load.begin_spinning() {
             let until = Instant::now() + SPIN;

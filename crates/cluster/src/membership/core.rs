@@ -55,6 +55,8 @@ pub struct Core {
     pub(super) output: Output,
     pub(super) ticks: u64,
     pub(super) last_tick: Millis,
+    /// The last tick has stood for several regular ones.
+    pub(super) has_rested: bool,
     /// Node timeout and time between pings by which the turns of the nodes are reckoned.
     pub(super) turns_by: (i64, i64),
 
@@ -101,6 +103,7 @@ impl Core {
             output: Output::default(),
             ticks: 0,
             last_tick: now,
+            has_rested: false,
             turns_by: (0, 0),
             detection: Detection::new(now),
             election: Elections::new(is_loading),
@@ -210,12 +213,16 @@ impl Core {
     /// When to send the next [`Event::Tick`], if nothing else comes before.
     #[must_use]
     pub fn next_tick(&self) -> Millis {
-        let regular = self.last_tick.saturating_add(super::TICK_MS.cast_signed());
+        self.next_step_before(self.last_tick.saturating_add(super::TICK_MS.cast_signed()))
+    }
+
+    /// The time of the next tick, unless a step is due earlier.
+    pub(super) fn next_step_before(&self, tick: Millis) -> Millis {
         let election = self.election.next_step();
         let next = [election, self.next_suspicion(), self.keepers.agent().next_step()]
             .into_iter()
             .flatten()
-            .fold(regular, Millis::min);
+            .fold(tick, Millis::min);
         // Never in the past, so that a driver cannot spin.
         next.max(self.now.saturating_add(1))
     }

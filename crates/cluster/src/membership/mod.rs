@@ -26,7 +26,7 @@
 //! 3. `now` is the wall clock of the start plus the time since by a clock that never jumps and goes on while the machine
 //!    sleeps (`CLOCK_BOOTTIME`). Use the same time in [`DataReport`].
 //! 4. Send [`Event::Tick`] at the time of `core.next_tick()`, which is [`TICK_MS`] milliseconds away at most, with an
-//!    [`Event::Data`] before it.
+//!    [`Event::Data`] before it. An idle node may use [`Core::next_tick_at_rest`].
 //! 5. Give the table of [`Action::Route`] to the workers. It answers who owns a slot, whether this node serves, and where to
 //!    redirect.
 //! 6. After each `handle`, store `core.deadline()` and `core.routing()`, before any action is executed. Workers pass both to
@@ -56,6 +56,7 @@ mod queries;
 mod query;
 mod receive;
 mod restart;
+mod resting;
 mod services;
 mod settings;
 mod slots;
@@ -78,5 +79,5 @@ pub use restart::sync_check::SyncRefusal;
 pub use services::{Contact, PrimaryStatus, Voters};
 pub use settings::{EndpointType, NoLossSettings, Seed, Settings, UpkeepSettings};
 
-/// Longest time between two ticks, in milliseconds.
+/// Longest time between two regular ticks, in milliseconds.
 pub const TICK_MS: u64 = 100;

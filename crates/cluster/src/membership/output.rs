@@ -84,6 +84,13 @@ impl Default for Output {
     }
 }
 
+impl Output {
+    /// Whether nodes.conf and the routing table have all changes.
+    pub fn is_complete(&self) -> bool {
+        self.save == Save::No && !self.table_changed && !self.nodes_changed
+    }
+}
+
 impl Core {
     /// The newest routing table.
     #[must_use]

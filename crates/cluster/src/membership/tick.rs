@@ -18,6 +18,7 @@ const UNKNOWN_LINK_HANDSHAKES: i64 = 10;
 impl Core {
     pub(super) fn tick(&mut self) {
         self.ticks += 1;
+        self.has_rested = self.since(self.last_tick) > 3 * super::TICK_MS.cast_signed();
         self.last_tick = self.now;
         self.tick_grants();
         let spans = (self.timeout(), self.ping_interval());
@@ -180,7 +181,7 @@ impl Core {
         for key in due.map(|node| node.key).collect::<Vec<_>>() {
             self.send_ping(key, Kind::Ping);
         }
-        if self.ticks.is_multiple_of(10) && self.detection.sends_random_pings() {
+        if self.is_due_every(10) && self.detection.sends_random_pings() {
             self.ping_random_node();
         }
     }

@@ -370,6 +370,13 @@ impl Link {
         Ok(())
     }
 
+    /// The time until [`Link::tick`] sends the next regular acknowledgement.
+    #[must_use]
+    pub fn until_acknowledgement(&self, now: Millis) -> std::time::Duration {
+        let left = u64::try_from(ACK_EVERY_MS - now.since(self.acked));
+        std::time::Duration::from_millis(left.unwrap_or(0))
+    }
+
     /// A whole line, without its end, and what follows it. Bare newlines are signs of life: skipped.
     #[expect(clippy::type_complexity, reason = "a line and a rest, or neither")]
     fn take_line<'b>(&mut self, bytes: &'b [u8]) -> Result<Option<(Vec<u8>, &'b [u8])>, LinkError> {

@@ -93,6 +93,8 @@ pub struct Bus {
     is_unsaved: bool,
     /// A routing table that waits for long work to end.
     next_table: NextTable,
+    /// The replication offset at the last tick.
+    ticked_offset: u64,
 }
 
 /// The client or thread that waits for the answer to a command.
@@ -116,7 +118,7 @@ impl Bus {
         while !self.server.node().stopping.load(Ordering::Acquire) {
             let server = Arc::clone(&self.server);
             let cluster = server.cluster();
-            let next = cluster.core.lock().as_ref().map_or(Millis(0), Core::next_tick);
+            let next = self.next_tick();
             let wait = u64::try_from(next.since(cluster.clock())).unwrap_or(0);
             let wait = if self.left.is_empty() && cluster.outbox.bytes() == 0 { wait } else { 0 };
             let wait = if self.next_table.try_install(&*server) { wait } else { wait.min(2) };
@@ -133,10 +135,15 @@ impl Bus {
             for attempt in self.resolver.take_resolved(&mut self.events) {
                 self.connect(attempt);
             }
+            if server.node().calm.is_calm() && server.engine().journal.end().0 != self.ticked_offset {
+                // The primary's pings advance the offset, which this node's heartbeats must show.
+                self.tell(Event::Data(report(&*server)));
+            }
             self.serve_links(&mut happened);
             self.keep_up();
             self.go_on_with_moves();
             if cluster.clock() >= next {
+                self.ticked_offset = server.engine().journal.end().0;
                 self.limit_queues();
                 self.close_silent();
                 self.events.extend(no_loss::report(&*server));
@@ -148,6 +155,18 @@ impl Bus {
             server.node().wake_all();
         }
         self.save_at_shutdown();
+    }
+
+    /// When the core needs its next tick. Whatever it is busy with keeps the node from becoming calm.
+    fn next_tick(&self) -> Millis {
+        let (cluster, calm) = (self.server.cluster(), &self.server.node().calm);
+        // The commit gate of no-loss mode depends on the reports at each tick.
+        let is_no_loss = cluster.is_no_loss();
+        let Some(core) = &*cluster.core.lock() else { return Millis(0) };
+        if is_no_loss || !core.is_steady() {
+            calm.stir();
+        }
+        if calm.is_calm() { core.next_tick_at_rest() } else { core.next_tick() }
     }
 
     fn poll(&mut self, at_most: Duration, happened: &mut Vec<larder_net::Event>) {
@@ -333,6 +352,9 @@ impl Bus {
     }
 
     fn execute(&mut self, action: Action) {
+        if !matches!(action, Action::Send { .. } | Action::CountMessages { .. }) {
+            self.server.node().calm.stir();
+        }
         let may_change_role = matches!(
             action,
             Action::BecomePrimary { .. }

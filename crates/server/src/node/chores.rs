@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::NodeHost;
+use super::calm::Calm;
 use crate::system::thread_priority::{self, Share};
 use crate::system::threads;
 
@@ -14,6 +15,14 @@ pub const HOLD: Duration = Duration::from_micros(100);
 
 /// The pause of a thread that has nothing to do.
 pub const IDLE: Duration = Duration::from_secs(1);
+
+/// The same while the node is calm.
+const IDLE_WHEN_CALM: Duration = Duration::from_secs(5);
+
+/// Parks the calling thread for a pause, and for longer if neither it nor the node has anything to do.
+pub fn rest(calm: &Calm, pause: Duration) {
+    if pause < IDLE { std::thread::park_timeout(pause) } else { calm.sleep(pause, IDLE_WHEN_CALM) }
+}
 
 /// Starts a thread that calls `chore` again and again, and pauses for as long as that returns. Unparking the thread ends a pause.
 ///
@@ -31,8 +40,9 @@ pub fn start<S: NodeHost>(
             server.upgrade().filter(|server| !server.node().stopping.load(Relaxed))
         {
             let pause = chore(&server);
+            let calm = Arc::clone(&server.node().calm);
             drop(server);
-            std::thread::park_timeout(pause);
+            rest(&calm, pause);
         }
     };
     threads::spawn(name, work).map(drop)

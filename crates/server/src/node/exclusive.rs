@@ -71,6 +71,7 @@ impl Node {
     }
 
     fn run_with<R>(&self, mut all: States<'_>, work: impl FnOnce(&mut Others<'_>) -> R) -> R {
+        self.calm.stir();
         self.stalls.beside_exclusive(|| work(&mut all))
     }
 

@@ -178,8 +178,9 @@ pub fn start<S: NodeHost>(server: &Arc<S>) -> io::Result<()> {
                 shared.is_alarmed.store(false, Relaxed);
                 node.review_budget();
             }
+            let calm = Arc::clone(&node.calm);
             drop(server);
-            std::thread::park_timeout(if is_alert { LOOK_SOON } else { chores::IDLE });
+            chores::rest(&calm, if is_alert { LOOK_SOON } else { chores::IDLE });
         }
     };
     let thread = threads::spawn("reclaim", work)?;

@@ -100,7 +100,10 @@ impl Prober {
             age_ms: it.age_ms,
             lasted_ms: it.idle_ms,
         });
-        node.workers.iter().for_each(|worker| worker.mailbox.wake());
+        for worker in node.workers.iter() {
+            // A dormant worker learns of changes in the cluster by these turns.
+            if node.calm.is_calm() { worker.wake_unless_dormant() } else { worker.mailbox.wake() }
+        }
         is_late
     }
 

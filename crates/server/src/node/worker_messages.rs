@@ -170,6 +170,8 @@ pub struct WorkerHandle {
     turn: AtomicI64,
     /// It has ended a turn since the last probe.
     has_answered: AtomicBool,
+    /// It has no connection, and sleeps until it gets a message.
+    is_dormant: AtomicBool,
 }
 
 impl WorkerHandle {
@@ -186,6 +188,7 @@ impl WorkerHandle {
             listeners: AtomicBool::new(false),
             turn: AtomicI64::new(Millis::MAX.get()),
             has_answered: AtomicBool::new(true),
+            is_dormant: AtomicBool::new(false),
         }
     }
 
@@ -200,9 +203,25 @@ impl WorkerHandle {
         self.has_answered.store(true, Ordering::Relaxed);
     }
 
-    /// Whether it has answered since the last call.
+    /// Whether it has answered since the last call, or has nothing to answer.
     pub(super) fn take_answer(&self) -> bool {
-        self.has_answered.swap(false, Ordering::Relaxed)
+        let is_idle = self.is_dormant.load(Ordering::Relaxed) && self.mailbox.is_empty();
+        self.has_answered.swap(is_idle, Ordering::Relaxed) || is_idle
+    }
+
+    /// Runs the wait of a dormant worker.
+    pub fn while_dormant<R>(&self, wait: impl FnOnce() -> R) -> R {
+        self.is_dormant.store(true, Ordering::Relaxed);
+        let result = wait();
+        self.is_dormant.store(false, Ordering::Relaxed);
+        result
+    }
+
+    /// Makes it turn its event loop, unless it has neither connections nor messages.
+    pub fn wake_unless_dormant(&self) {
+        if !(self.is_dormant.load(Ordering::Relaxed) && self.mailbox.is_empty()) {
+            self.mailbox.wake();
+        }
     }
 
     /// Whether it is still in a turn that began before then.

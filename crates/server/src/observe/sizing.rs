@@ -84,7 +84,8 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
         if accesses != active.0 {
             active = (accesses, Instant::now());
         }
-        if active.1.elapsed() < IDLE_AFTER { TURN } else { chores::IDLE }
+        let is_active = active.1.elapsed() < IDLE_AFTER && !server.node.calm.is_calm();
+        if is_active { TURN } else { chores::IDLE }
     })
 }
 

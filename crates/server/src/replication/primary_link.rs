@@ -507,7 +507,8 @@ impl<'s, 'a> Call<'s, 'a> {
                 } else if wire.link.owes_acknowledgement() {
                     Duration::from_millis(ACK_GAP_MS.unsigned_abs())
                 } else {
-                    LOOK
+                    let until_ack = wire.link.until_acknowledgement(uptime_ms());
+                    server.node().calm.pause(LOOK).min(until_ack.max(LOOK))
                 };
                 // A busy link leaves the bus's lock alone, and one that is paused has more than its offset shows.
                 if self.silence() >= LOOK && !self.held_back {

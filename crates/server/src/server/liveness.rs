@@ -76,8 +76,12 @@ fn probe(server: &Server, supervisor: Supervisor, watchdog: Option<Duration>) {
         let timeout = Duration::from_millis(server.node.config().cluster_node_timeout);
         let period = (timeout / 8).min(watchdog.unwrap_or(PERIOD_MAX)).clamp(SAMPLE, PERIOD_MAX);
         let (began, pause) = (Instant::now(), if is_late { SAMPLE } else { period });
-        std::thread::sleep(pause);
+        if is_late || watchdog.is_some_and(|it| it < PERIOD_MAX) {
+            server.node.calm.stir();
+        }
+        let longest = server.node.calm.pause(pause);
+        server.node.calm.sleep(pause, pause);
         // A pause of the whole process is no fault of a worker.
-        elapsed = began.elapsed().min(2 * pause);
+        elapsed = began.elapsed().min(2 * longest);
     }
 }

@@ -130,7 +130,7 @@ pub fn start_reports(server: &Arc<Server>) -> Result<(), String> {
                 return;
             }
             sent = Some(lines);
-            std::thread::sleep(INTERVAL);
+            server.node.calm.sleep(INTERVAL, INTERVAL);
         }
     };
     threads::spawn("reports", send).map(drop).map_err(failed)

@@ -4,6 +4,7 @@
 use super::Worker;
 use crate::node::client_slots::WorkerState;
 use crate::observe::collect::Scope;
+use crate::system::clock::Instant;
 
 /// After so many vain attempts in a row, a worker sleeps without polling first.
 const VAIN_POLLS_MAX: u32 = 4;
@@ -20,6 +21,8 @@ const SPIN_AGAIN_EVERY: u32 = 128;
 pub(super) struct Idling {
     /// The next wait has no timeout. After it, the worker ticks until it is found idle again.
     pub is_dormant: bool,
+    /// The node was calm when the next tick was planned.
+    pub awaits_beat: bool,
     /// The waits since polling last found work.
     vain_polls: u32,
     pub load: Load,
@@ -41,6 +44,29 @@ impl Idling {
 }
 
 impl Worker {
+    /// The time of the next tick.
+    pub(super) fn plan_tick(&mut self) -> Instant {
+        let (period, calm) = (self.period(), &self.server.node.calm);
+        self.idling.awaits_beat = calm.is_calm();
+        Instant::now() + if self.idling.awaits_beat { calm.pause(period) } else { period }
+    }
+
+    /// Whether its ticks have work that no request announces.
+    pub(super) fn needs_ticks(&self, state: &mut WorkerState) -> bool {
+        let (node, queues) = (&self.server.node, &self.queues);
+        state.clients.totals(false).blocked > 0
+            || !(state.away.is_empty() && queues.stalled.is_empty() && queues.above_soft.is_empty())
+            || queues.memory.is_awaited()
+            || queues.evict_again.is_some()
+            || queues.draining_since.is_some()
+            || queues.blocked_since.is_some()
+            || self.doubt.is_some()
+            || self.waits.has_restricted()
+            || self.accepting.accept_again.is_some()
+            || self.forwarder.has_waiting()
+            || node.ledger.is_short()
+    }
+
     /// Decides after a beat whether the worker becomes dormant. The first worker never does.
     pub(super) fn review_idling(&mut self, state: &mut WorkerState) {
         if self.number == 0 {

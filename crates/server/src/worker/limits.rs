@@ -64,14 +64,16 @@ impl Worker {
         let unauthenticated = self.server.protected.load(Ordering::Relaxed);
         self.server.node.connected.reserve.close_overdue(self.now);
         if self.limits.idle_ms > 0 || unauthenticated {
-            self.queues.idle_share = (self.queues.idle_share + 1) % SHARES;
+            // A calm node ticks only twice a second.
+            let shares = if self.idling.awaits_beat { 2 } else { SHARES };
+            self.queues.idle_share = (self.queues.idle_share + 1) % shares;
             let since = self.queues.blocked_since.unwrap_or(self.now);
             self.queues.blocked_since = self.server.is_full_of_unauthenticated().then_some(since);
             let crowding = Crowding {
                 is_tight: self.server.is_nearly_full(),
                 blocked_ms: self.queues.blocked_since.map(|since| self.now.since(since)),
             };
-            for token in state.tokens_from(self.queues.idle_share, SHARES) {
+            for token in state.tokens_from(self.queues.idle_share, shares) {
                 if state.client(token).is_some_and(|c| self.limits.overstays(c, self.now, crowding))
                 {
                     self.close(state, token);

@@ -52,10 +52,41 @@ pub(super) struct MemoryQueue {
     /// The bytes of its statistics of commands and its candidates for eviction at the last tick.
     tables: usize,
     charged_at: Option<Millis>,
-    /// The time that all its turns had taken when it last checked the resident memory.
-    checked_nanos: u64,
+    growth: Growth,
     /// The changes by its clients that the ledger knows of.
     writes: u64,
+}
+
+/// Decides when a worker checks the resident memory, which takes a system call.
+#[derive(Default)]
+struct Growth {
+    /// The time that all its turns had taken at the last decision, and the moment of that.
+    worked_nanos: u64,
+    decided_at: Millis,
+    /// The bytes that it had received at the last check.
+    received: u64,
+}
+
+impl Growth {
+    /// Touching new pages takes time or input. At a light load of small requests, the main thread's checks are soon enough.
+    fn is_check_due(&mut self, worked_nanos: u64, received: u64, now: Millis) -> bool {
+        const STEP_NANOS: u64 = 1_000_000;
+        const STEP_BYTES: u64 = 256 << 10;
+        /// A step of work within this time is a quarter of a core.
+        const BUSY_MS: i64 = 4;
+        let step = worked_nanos.abs_diff(self.worked_nanos);
+        if step < STEP_NANOS {
+            return false;
+        }
+        let is_due = step >= 2 * STEP_NANOS
+            || now.since(self.decided_at) <= BUSY_MS
+            || received.abs_diff(self.received) >= STEP_BYTES;
+        (self.worked_nanos, self.decided_at) = (worked_nanos, now);
+        if is_due {
+            self.received = received;
+        }
+        is_due
+    }
 }
 
 impl MemoryQueue {
@@ -214,10 +245,8 @@ impl Worker {
                 self.spare_out.clear();
                 self.batch.drop_spares();
             }
-            // Touching new pages takes time, so a worker that has mostly slept has added few.
             let worked = state.stats.turn_nanos + Ticks::now().nanos_since(self.begun);
-            if worked.abs_diff(self.queues.memory.checked_nanos) >= 1_000_000 {
-                self.queues.memory.checked_nanos = worked;
+            if self.queues.memory.growth.is_check_due(worked, state.stats.bytes_in, self.now) {
                 reclaiming::assist(node, self.now);
             }
             self.charge_buffers();
@@ -232,6 +261,7 @@ impl Worker {
     /// What is due at each tick.
     pub(super) fn review_memory(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         let ledger = &self.server.node.ledger;
+        reclaiming::flush_cache_if_asked(&self.server.node);
         if ledger.is_short() || workers_hold_much(ledger) {
             self.drop_spare_buffers();
         }

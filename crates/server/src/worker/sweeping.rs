@@ -208,6 +208,7 @@ impl Worker {
             (self.sweeper.last, self.sweeper.owed) = (Tick::begun(*now), None);
             return self.end_pass();
         }
+        let expired = state.stats.expired + state.stats.expired_members;
         let mut pass = match self.sweeper.pass.take() {
             Some(pass) => pass,
             None => self.sweeper.next_pass(self.now),
@@ -216,6 +217,9 @@ impl Worker {
             self.sweeper.pass = Some(pass);
         }
         self.sweep_hashes(state, begun + STEP);
+        if state.stats.expired + state.stats.expired_members != expired {
+            self.server.node.calm.stir();
+        }
         if self.sweeper.pass.is_some() || !self.sweeper.hashes.is_empty() {
             self.sweeper.again = Some(Instant::now() + REST);
         } else {

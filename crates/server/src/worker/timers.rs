@@ -168,6 +168,9 @@ impl Worker {
         self.review_slow_departures(state);
         self.sweep(state);
         self.evict_unasked(state);
+        if self.needs_ticks(state) {
+            self.server.node.calm.stir();
+        }
         if self.beaten.elapsed() >= BEAT {
             self.beaten = Instant::now();
             self.beat(state);

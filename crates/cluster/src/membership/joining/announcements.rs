@@ -22,7 +22,7 @@ impl Core {
     }
 
     pub(super) const fn is_review_due(&self) -> bool {
-        self.ticks.is_multiple_of(REVIEW_TICKS)
+        self.is_due_every(REVIEW_TICKS)
     }
 
     /// Adds this node's announcements to a heartbeat.

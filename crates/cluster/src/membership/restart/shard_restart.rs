@@ -28,7 +28,7 @@ impl Core {
             if !std::mem::take(&mut self.restart.shard_restart.in_sync).is_empty() {
                 self.save_soon();
             }
-        } else if self.ticks.is_multiple_of(REVIEW_TICKS) {
+        } else if self.is_due_every(REVIEW_TICKS) {
             self.review_in_sync();
             if self.members.me.keeper == Some(true) && !self.is_loading() {
                 self.vouch();

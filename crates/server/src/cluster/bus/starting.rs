@@ -155,6 +155,7 @@ impl Bus {
             refused: None,
             is_unsaved: false,
             next_table: NextTable::default(),
+            ticked_offset: 0,
         })
     }
 

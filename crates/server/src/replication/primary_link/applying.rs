@@ -70,8 +70,15 @@ impl Call<'_, '_> {
     pub(super) fn repeat_input(&mut self, asked: &mut bool) -> Result<(), End> {
         let (input, mut progress) =
             (Arc::new(std::mem::take(&mut self.input)), Progress::default());
+        let node = self.server.node();
+        let commands = node.applier_state.lock().stats.commands;
         let result = self.apply_requests(&input, &mut progress);
-        restart::notice_write(self.server, &mut self.server.node().applier_state.lock());
+        let mut state = node.applier_state.lock();
+        if state.stats.commands != commands {
+            node.calm.stir();
+        }
+        restart::notice_write(self.server, &mut state);
+        drop(state);
         *asked |= progress.is_asked;
         self.input = Arc::unwrap_or_clone(input);
         self.input.drain(..progress.position);
