@@ -72,11 +72,12 @@ impl Planner<'_> {
             Route::Primary | Route::All { .. } if request.is_for_home() => {
                 Plan::alone([whole(Slot::HOME, request)], Join::Only)
             }
-            Route::All { merge, replicas } => self.of_all(request, merge, replicas)?,
-            Route::Nodes(merge) => {
-                let ask = |node: &_| Part::for_node(*node, request.args.all(), Absence::Ignored);
-                Plan::alone(self.topology.nodes.iter().map(ask), Join::All(merge, self.random))
+            // A dead shard must not keep new scripts from the others. It gets the source with the first request that needs it.
+            Route::All { .. } if request.caches_script() && !self.topology.is_one_shard => {
+                self.of_reachable(request, Merge::OneSucceeded)
             }
+            Route::All { merge, replicas } => self.of_all(request, merge, replicas)?,
+            Route::Nodes(merge) => self.of_reachable(request, merge),
             Route::Scan => {
                 let (part, slot) =
                     scan::part(request).ok_or(CommandError::text("ERR invalid cursor"))?;
@@ -145,6 +146,11 @@ impl Planner<'_> {
             Some(_) => Err(cross_slot_without("forward-rename-across-slots")),
             None => splitter.plan(request),
         }
+    }
+
+    fn of_reachable(&self, request: &Request<'_>, merge: Merge) -> Plan {
+        let ask = |node: &_| Part::for_node(*node, request.args.all(), Absence::Ignored);
+        Plan::alone(self.topology.nodes.iter().map(ask), Join::All(merge, self.random))
     }
 
     /// Each shard is addressed by one of its slots, so that a part finds the new primary after a failover.

@@ -89,6 +89,11 @@ impl<'a> Request<'a> {
         Timeout::of(self.row.rules.forwarding, self.args)
     }
 
+    /// Whether it is SCRIPT LOAD.
+    pub(crate) fn caches_script(&self) -> bool {
+        self.row.rules.has(Special::CachesScript)
+    }
+
     /// Whether it is SCRIPT FLUSH, which replicas must get too, or they would supply the scripts again. They need no SCRIPT LOAD.
     pub fn changes_replicas(&self) -> bool {
         matches!(self.route(), Route::All { replicas: true, .. }) && self.args.is(1, "FLUSH")

@@ -571,6 +571,11 @@ impl Session {
         }
     }
 
+    /// Whether all shards would judge their parts of a write alike.
+    pub fn may_split_writes(&self) -> bool {
+        self.login.user.as_ref().is_none_or(|user| user.treats_keys_alike())
+    }
+
     /// From now on the client has the rights of this user.
     pub fn log_in(&mut self, user: Arc<User>) {
         // An exemption rests on the user's rights, and a meter only on its name.

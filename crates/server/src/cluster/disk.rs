@@ -32,7 +32,7 @@ pub(super) fn is_full(server: &dyn ClusterHost) -> bool {
 }
 
 /// For how many milliseconds the disk has kept writes from being acknowledged.
-pub(super) fn fault_ms(server: &dyn ClusterHost) -> Option<i64> {
+pub fn fault_ms(server: &dyn ClusterHost) -> Option<i64> {
     let (durability, config) = (server.durability(), server.node().config());
     let needs_snapshot = config.stop_writes_on_bgsave_error && !config.save.is_empty();
     let error = &server.cluster().disk_error;

@@ -6,9 +6,11 @@ use std::sync::atomic::Ordering;
 use larder_acl::{User, Users};
 use larder_commands::Args;
 use larder_engine::Engine;
+use larder_forward::trunk::lanes::Signal;
 use larder_protocol::reply::Reply;
 use larder_store::DbIndex;
 
+use crate::client::connection::Client;
 use crate::client::session::Session;
 use crate::config::Config;
 use crate::dispatch::listings;
@@ -55,6 +57,7 @@ pub fn enact_for(
                 };
                 if !is_outdated(&client.session) && refresh(server, users, &mut client.session) {
                     client.session.login.authenticated |= open;
+                    review_lanes(&server.node, worker, client);
                 } else {
                     leaving::dismiss(server, Address { worker, token }, client);
                 }
@@ -71,6 +74,14 @@ pub fn enact_for(
         if !may_stay(&server.node.engine, users, &connection) {
             connection.close();
         }
+    }
+}
+
+/// A proxy must not go on splitting the writes of a user who has lost some keys, or a refused write would run in part.
+fn review_lanes(node: &Node, worker: usize, Client { connection, session }: &mut Client) {
+    if !session.may_split_writes() && std::mem::take(&mut connection.forwarding.may_split_writes) {
+        connection.proxied().into_iter().for_each(|home| home.signal(Signal::Revoke, &[]));
+        node.workers.get(worker).into_iter().for_each(|it| it.mailbox.wake());
     }
 }
 

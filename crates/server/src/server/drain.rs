@@ -94,7 +94,7 @@ impl Drain {
         self.has_port_clients() || Arc::strong_count(&self.others) > 1
     }
 
-    pub(super) fn is_running(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.state.lock().0.is_running()
     }
 

@@ -29,9 +29,7 @@ impl Worker {
             session.active = self.now;
             nodes.into_iter().for_each(|node| session.replication.written.note_write(node));
             // An operator may have changed its user or its database meanwhile.
-            if !self.is_plain(session)
-                || client.connection.forwarding.may_split_writes && !may_split_writes(session)
-            {
+            if !self.is_plain(session) {
                 stream.signal(Signal::Revoke, &[]);
             }
         }
@@ -83,7 +81,7 @@ impl Worker {
         let Client { connection, session } = client;
         // Whatever the client writes on its lanes happens after this moment.
         session.replication.written.note_request(self.server.cluster.losses.now());
-        let may_split_writes = may_split_writes(session);
+        let may_split_writes = session.may_split_writes();
         connection.forwarding.may_split_writes = may_split_writes;
         connection.unread(Vec::new());
         let unrun = std::mem::take(&mut connection.input).into_bytes();
@@ -120,10 +118,6 @@ impl Worker {
         entry.command.rules.script == Some(ScriptForm::Digest)
             && !args.get(1).and_then(ScriptDigest::parse).is_some_and(is_known)
     }
-}
-
-fn may_split_writes(session: &Session) -> bool {
-    session.login.user.as_ref().is_none_or(|user| user.treats_keys_alike())
 }
 
 /// Ends a lane before the request that it cannot run. The proxy sends that one and all later ones home.

@@ -51,7 +51,7 @@ fn no_node_holds_a_whole_mget_and_a_lost_owner_closes_its_client() {
     let mut client = cluster.connect(0).0;
     client.send_bytes(format!("{request}\r\nPING\r\n").as_bytes());
     assert!(client.has_input_within(PATIENCE).unwrap());
-    cluster.nodes[1].child.kill().unwrap();
+    cluster.nodes[1].kill().unwrap();
     let mut received = Vec::new();
     client.read_to_end(&mut received).unwrap();
     assert!(received.len() < reply.len() && reply.starts_with(&received));

@@ -87,3 +87,13 @@ fn an_unanswered_write_spoils_no_other_request() {
     assert!(text.try_read_line().unwrap().starts_with("SERVER_ERROR UNCERTAIN "));
     assert_eq!(text.try_read_line().unwrap(), "3");
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_dead_shard_keeps_no_new_script_from_the_others() {
+    let mut cluster = Cluster::of_two(0, &["--cluster-require-full-coverage", "no"]);
+    cluster.nodes[1].kill().unwrap();
+    let mut client = cluster.connect(0);
+    let digest = client.ask("SCRIPT LOAD return(7)");
+    client.expect(&format!("EVALSHA {digest} 1 b"), "7");
+}

@@ -63,6 +63,20 @@ fn requests_take_one_hop_with_the_rights_and_the_state_of_their_session() {
 
 #[test]
 #[ignore = "needs several servers"]
+fn a_write_is_not_split_once_its_user_has_lost_a_key() {
+    let cluster = cluster(2);
+    cluster.expect("user set @0 shop on >secret ~* +@all -@admin --yes", 0, &[]);
+    let proxy = proxy(&cluster);
+    let mut client = proxy.connect();
+    client.ask("AUTH shop secret");
+    use_lanes(&mut client, &cluster);
+    cluster.expect("user set @0 shop resetkeys ~count:0 --yes", 0, &[]);
+    assert!(client.ask_error("MSET count:0 zero count:2 two").starts_with("NOPERM"));
+    assert_eq!(client.ask("EXISTS count:0"), 0);
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn scripts_wait_and_timeouts_know_what_happens_on_lanes() {
     let cluster = cluster(2);
     let proxy = proxy(&cluster);
@@ -184,9 +198,11 @@ fn a_frozen_primary_closes_no_reader_whose_session_is_elsewhere() {
     use_lanes(&mut client, &cluster);
     let other = cluster.primaries().into_iter().find(|it| *it != own).unwrap();
     cluster[other].signal("-STOP").unwrap();
+    let digest = client.ask(["SCRIPT", "LOAD", "return 7"]).text();
     until("the replica serves", || client.try_ask("MGET count:0 count:2").is_ok());
     cluster[other].signal("-CONT").unwrap();
     assert_eq!(node_of(&mut client, &cluster), own);
+    assert!(KEYS.iter().all(|key| client.ask(["EVALSHA", &digest, "1", key]) == 7));
 }
 
 #[test]
