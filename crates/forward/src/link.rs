@@ -338,7 +338,12 @@ impl Link {
 
     /// Moves the elements that have arrived of this part's reply to `out`, and returns whether there were any. The reply's first
     /// byte stays, so that its rest is never taken for an error or a push. With `has_begun`, that byte is not passed on again.
-    pub fn take_elements(&mut self, ticket: (u64, Ticket), has_begun: bool, out: &mut Vec<u8>) -> bool {
+    pub fn take_elements(
+        &mut self,
+        ticket: (u64, Ticket),
+        has_begun: bool,
+        out: &mut Vec<u8>,
+    ) -> bool {
         let is_its_reply = |it: &Flight| it.ticket == Some(ticket) && it.replies_left == 1;
         if !self.flights.front().is_some_and(is_its_reply)
             || !matches!(self.input.first(), Some(b'*' | b'%' | b'~'))

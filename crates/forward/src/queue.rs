@@ -452,7 +452,8 @@ impl Queue {
         self.pass_interrupt(network);
         for at in 0..self.places.len() {
             let mut steps = 0..;
-            while let Some(part) = steps.next().and_then(|it| self.places.get(at)?.nth_to_send(it)) {
+            while let Some(part) = steps.next().and_then(|it| self.places.get(at)?.nth_to_send(it))
+            {
                 let ticket = Ticket { place: self.first + at as u64, part };
                 if let Some(reply) = self.try_part(ticket, network, now) {
                     given_up += u64::from(!reply.is_empty());

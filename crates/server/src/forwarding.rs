@@ -329,7 +329,8 @@ impl Forwarder {
             let may_be_large =
                 !connection.forwarding.owed.is_empty() && !connection.codec.is_memcached();
             if may_be_large || connection.replies.is_mid_reply() {
-                let channel = connection.replies.link_of_first_read().and_then(|id| self.links.get(id));
+                let channel =
+                    connection.replies.link_of_first_read().and_then(|id| self.links.get(id));
                 let link = channel.map(|it| &mut it.link);
                 if connection.replies.pass_pieces(link, token, &mut session.out).is_err() {
                     session.close();

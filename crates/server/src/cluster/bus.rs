@@ -135,7 +135,8 @@ impl Bus {
             for attempt in self.resolver.take_resolved(&mut self.events) {
                 self.connect(attempt);
             }
-            if server.node().calm.is_calm() && server.engine().journal.end().0 != self.ticked_offset {
+            if server.node().calm.is_calm() && server.engine().journal.end().0 != self.ticked_offset
+            {
                 // The primary's pings advance the offset, which this node's heartbeats must show.
                 self.tell(Event::Data(report(&*server)));
             }

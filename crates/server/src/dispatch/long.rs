@@ -65,10 +65,7 @@ pub(super) fn estimate(request: &Request<'_>, view: &View<'_>, omits_values: boo
         && estimate.bytes <= WIDE_BYTES_MAX
     {
         estimate.nanos = 0;
-    } else if estimate.nanos >= LONG_NANOS
-        && estimate.bytes >= INLINE_TEXT_MAX
-        && omits_values
-    {
+    } else if estimate.nanos >= LONG_NANOS && estimate.bytes >= INLINE_TEXT_MAX && omits_values {
         // The bytes stay, because a request that is still long copies its values on the other thread.
         estimate.nanos = nanos_without_large_values(request, view);
     }

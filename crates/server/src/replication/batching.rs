@@ -15,7 +15,7 @@ use crate::client::connection::Client;
 use crate::system::clock::{Instant, uptime_ms};
 
 /// The longest time for which a write waits.
-pub(super) const PERIOD: Duration = Duration::from_millis(5);
+pub(super) const PERIOD: Duration = Duration::from_millis(20);
 /// So much input ends the wait. It is far less than a socket holds, so a burst finds room.
 const BATCH_BYTES: u16 = 32 << 10;
 /// Batches begin after so many writes in a row that were less than a period apart. Rarer writes would only cost a second wake-up.
@@ -183,8 +183,8 @@ mod tests {
             });
             each.fold(false, |_, is_dense| is_dense)
         };
-        assert!(dense_after(&[0, 1, 1, 1, 1, 6, 6]));
-        assert!(!dense_after(&[0, 1, 1, 6, 1, 1]));
-        assert!(!dense_after(&[0, 1, 1, 1, 1, 6, 20]));
+        assert!(dense_after(&[0, 9, 9, 9, 9, 21, 21]));
+        assert!(!dense_after(&[0, 9, 9, 21, 9, 9]));
+        assert!(!dense_after(&[0, 9, 9, 9, 9, 21, 50]));
     }
 }

@@ -238,6 +238,8 @@ struct Call<'s, 'a> {
     /// Of the stream, not yet repeated.
     input: Vec<u8>,
     parser: RequestParser,
+    /// The bytes that the last request of the input is known to lack.
+    awaited_bytes: usize,
     /// What has come waits for the end of a pause.
     held_back: bool,
     copying: Option<Copying>,
@@ -280,6 +282,7 @@ impl<'s, 'a> Call<'s, 'a> {
             crew: Crew::none(),
             input,
             parser,
+            awaited_bytes: 0,
             held_back,
             copying,
             snapshot_file: None,
@@ -497,6 +500,7 @@ impl<'s, 'a> Call<'s, 'a> {
                 }
                 let is_dense = wire.rhythm.is_dense(Instant::now()) && adds && !wire.is_awaited;
                 let at_most = if server.replication().batching.begin_wait(&wire.peer, is_dense) {
+                    wire.deferred.iter_mut().for_each(|ack| ack.begin_batch(batching::PERIOD));
                     batching::PERIOD
                 } else if wire.counts_synced && wire.link.awaits_disk() {
                     SYNC_LOOK

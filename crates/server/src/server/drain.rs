@@ -94,6 +94,7 @@ impl Drain {
         self.has_port_clients() || Arc::strong_count(&self.others) > 1
     }
 
+    /// Whether clients are being closed, or the port is kept closed after that.
     pub fn is_running(&self) -> bool {
         self.state.lock().0.is_running()
     }

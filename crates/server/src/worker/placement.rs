@@ -54,9 +54,9 @@ impl Done {
     }
 }
 
-/// Whether so much work in this time is less than a hundredth of it.
-fn is_idle(passed: Duration, worked: u64) -> bool {
-    u128::from(worked) * 100 < passed.as_nanos()
+/// Whether so much work in this time is too little to matter. A worker that serves alone must only find out when it is saturated.
+fn is_idle(passed: Duration, worked: u64, is_alone: bool) -> bool {
+    u128::from(worked) * if is_alone { 3 } else { 100 } < passed.as_nanos()
 }
 
 /// What a worker knows of its load, and what it is about to move.
@@ -94,11 +94,13 @@ impl Placement {
         usize::try_from(worked.min(ran)).unwrap_or(usize::MAX).min(1000)
     }
 
-    /// What the thread has done until now. The kernel is asked only if it worked at all since the last beat: its answer costs an idle
-    /// worker more than all the rest.
-    fn look(&self, now: Instant, worked: u64) -> Done {
+    /// What the thread has done until now. The kernel is asked only if the load matters, because its answer costs more than all the rest
+    /// of a tick.
+    fn look(&self, now: Instant, worked: u64, is_alone: bool) -> Done {
         match self.last {
-            Some((then, before)) if is_idle(now - then, worked.saturating_sub(before.worked)) => {
+            Some((then, before))
+                if is_idle(now - then, worked.saturating_sub(before.worked), is_alone) =>
+            {
                 Done { worked, ..before }
             }
             _ => Done::with(worked),
@@ -128,7 +130,7 @@ impl Worker {
         let count = server.node.workers.len();
         let worked = state.stats.turn_nanos + Ticks::now().nanos_since(self.begun);
         let now = Instant::now();
-        let done = self.placement.look(now, worked);
+        let done = self.placement.look(now, worked, server.spread.width() == 1);
         let share = self.placement.share_worked(now, done);
         if count < 2 {
             return;

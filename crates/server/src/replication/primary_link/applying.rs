@@ -83,8 +83,11 @@ impl Call<'_, '_> {
         self.input = Arc::unwrap_or_clone(input);
         self.input.drain(..progress.position);
         // One huge command must not hold memory for as long as the link lives. It must not be copied at each read either.
-        if self.input.len() < READ_BYTES {
-            self.input.shrink_to(2 * READ_BYTES);
+        match std::mem::take(&mut self.awaited_bytes) {
+            // Growing step by step would copy it several times. Without the memory, the reads make room as they need it.
+            awaited @ READ_BYTES.. => _ = self.input.try_reserve(awaited + READ_BYTES),
+            _ if self.input.len() < READ_BYTES => self.input.shrink_to(2 * READ_BYTES),
+            _ => {}
         }
         result
     }
@@ -128,7 +131,10 @@ impl Call<'_, '_> {
         let (len, source) = match self.parser.next(input, stream.framer.limits(), &mut ranges) {
             Ok(Step::Request { consumed }) => (consumed, input),
             Ok(Step::Inline { consumed }) => (consumed, self.parser.inline_text()),
-            Ok(Step::Incomplete { .. }) => return Ok(None),
+            Ok(Step::Incomplete { wanted }) => {
+                self.awaited_bytes = wanted;
+                return Ok(None);
+            }
             Err(error) => {
                 return Err(End::Stream(String::from_utf8_lossy(&error.reply_text()).into_owned()));
             }

@@ -66,6 +66,11 @@ impl DeferredAck {
         self.sleep
     }
 
+    /// The reader waits so long for a batch, which counts in full too.
+    pub fn begin_batch(&mut self, period: Duration) {
+        self.sleep = period;
+    }
+
     fn advance(&mut self, now: Instant) {
         let step = STEP_MAX
             .max(std::mem::take(&mut self.sleep))
