@@ -130,6 +130,14 @@ impl Core {
         }
     }
 
+    /// Whether a new member runs Larder, but had not heard this node when it sent its heartbeats. Until it is asked again, this node
+    /// would treat it like Redis, and would not report its subscribers to it.
+    pub(super) fn awaits_services(&self, node: &Node) -> bool {
+        node.services.is_none()
+            && node.reports(status::PRESENT)
+            && self.since(node.created) < self.timeout()
+    }
+
     /// Takes the notice in a member's heartbeat.
     pub(super) fn learn_services(&mut self, key: NodeKey, about: &mut Extensions) {
         let Some(node) = self.members.get(key) else { return };

@@ -176,7 +176,8 @@ impl Core {
             node.outbound.is_some()
                 && node.ping_sent.is_none()
                 && !node.handshake
-                && node.pong_received.is_none_or(|at| self.since(at) >= interval)
+                && (node.pong_received.is_none_or(|at| self.since(at) >= interval)
+                    || self.awaits_services(node))
         });
         for key in due.map(|node| node.key).collect::<Vec<_>>() {
             self.send_ping(key, Kind::Ping);

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use super::node::SimNode;
 use super::scenarios::form;
 use super::world::World;
 use crate::directory::{Approach, Directory, is_in_doubt};
-use crate::membership::Event;
+use crate::membership::{Command, Event, Settings};
 use crate::routing::{Ports, ServicePorts};
 
 fn cluster() -> World {
@@ -34,6 +35,27 @@ fn named_by(world: &World, node: usize, approach: &Approach) -> String {
 fn is_read(world: &World) -> bool {
     let id = world.nodes[3].core.as_ref().unwrap().my_id();
     world.nodes[1].table.node(id).unwrap().serves_copy
+}
+
+#[test]
+fn new_members_learn_each_others_services_without_waiting_for_a_heartbeat() {
+    for seed in 0..20 {
+        let mut world = World::new(seed, 4, &Settings::default(), false);
+        world.weather.delay_ms_max = 20;
+        for node in 1..4 {
+            world.command(
+                node,
+                Command::Meet { host: SimNode::host(0), port: 7000, bus_port: None },
+            );
+        }
+        while world.check_members().is_err() {
+            assert!(world.now < 60_000, "seed {seed}");
+            world.run_until(world.now + 10);
+        }
+        world.run_until(world.now + 600);
+        let mut known = world.nodes.iter().flat_map(|node| &node.table.nodes);
+        assert!(known.all(|it| it.services.is_some()), "seed {seed}");
+    }
 }
 
 #[test]
