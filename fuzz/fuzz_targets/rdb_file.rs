@@ -48,10 +48,20 @@ fn framed(bytes: &[u8]) -> Result<usize, Error> {
 }
 
 fuzz_target!(|bytes: &[u8]| {
+    // Guessing a head would take the fuzzer too long, so the first byte may choose one: for compact hashes, LZ4 or zstd.
+    let bytes = &match bytes {
+        [0, rest @ ..] => [b"REDIS0015", rest].concat(),
+        [1, rest @ ..] => [b"VCS\x01\x01\0\x01\x04\x22\x4d\x18\x40\x40\xc0", rest].concat(),
+        [2, rest @ ..] => [b"VCS\x01\x02\0\x01\x28\xb5\x2f\xfd", rest].concat(),
+        other => other.to_vec(),
+    }[..];
     let (items, end) = read(bytes);
     let (again, same_end) = read(BufReader::with_capacity(3, bytes));
-    assert_eq!(end, same_end);
-    assert_eq!(items.len(), again.len());
+    // How much a decompressor yields before it meets damage depends on the split.
+    if end == "end" || same_end == "end" || !bytes.starts_with(b"VCS") {
+        assert_eq!(end, same_end);
+        assert_eq!(items.len(), again.len());
+    }
     assert_eq!(framed(bytes).ok(), (end == "end").then_some(items.len()));
     let is_key = |item: &&Item| matches!(item, Item::Entry(_) | Item::EmptyKey(_));
     if let (Ok(keys), "end") = (split(bytes), end.as_str()) {

@@ -18,10 +18,11 @@ fuzz_target!(|bytes: &[u8]| {
         update.apply(&mut larder_store::value::stream::Stream::new());
     }
     let Some((version, value)) = bytes.split_first() else { return };
-    let version: u16 = match version % 4 {
+    let version: u16 = match version % 5 {
         0 => 9,
         1 => 11,
         2 => 12,
+        3 => 15,
         _ => 80,
     };
     // Guessing the 64-bit id of a module type would take the fuzzer too long, so the second byte chooses one.

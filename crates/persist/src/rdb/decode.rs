@@ -10,6 +10,7 @@ use larder_store::{
 
 use super::input::{AnyInput, simple_text};
 use super::packed::Listpack;
+use super::templates::{self, Templates};
 use super::{Error, Reason, Version, code, module, packed, stream};
 
 /// Before every deadline: whatever was written is there, expired or not.
@@ -30,6 +31,8 @@ pub(super) struct Scratch {
     /// Texts that cannot be read in the buffer of the source: a member or a whole packed value, and the value of a field.
     first: Vec<u8>,
     second: Vec<u8>,
+    /// Those that the file has had so far.
+    pub templates: Templates,
 }
 
 #[derive(Default)]
@@ -81,6 +84,9 @@ pub(super) fn value(
         code::REDIS_STREAM_4 | code::REDIS_STREAM_5 if matches!(version, Version::Redis(_)) => {
             stream::stream(input, kind)
         }
+        _ if templates::is_compact(kind) && matches!(version, Version::Redis(_)) => {
+            compact_hash(input, kind, limits, scratch)
+        }
         code::MODULE_2 => module::value(input),
         other => Err(input.error(refusal(other, version))),
     }
@@ -93,9 +99,6 @@ pub(super) fn refusal(kind: u8, version: Version) -> Reason {
         // What follows are numbers of Redis's line alone.
         _ if matches!(version, Version::Valkey(_)) => return Reason::Unknown(kind),
         code::REDIS_ARRAY => "the type array",
-        code::REDIS_HASH_TEMPLATE_FIRST..=code::REDIS_HASH_TEMPLATE_LAST => {
-            "a compact hash (hash-min-template-entries, HIMPORT)"
-        }
         code::REDIS_ROARING_BITMAP => "a roaring bitmap",
         code::REDIS_SET_LISTPACK_TTL | code::REDIS_SET_TTL => "a set whose members have TTLs",
         code::REDIS_RATE_LIMIT => "a rate limit (GCRA)",
@@ -257,6 +260,22 @@ fn plain_hash(
             return Err(invalid(offset, FIELD_TWICE));
         }
         left = fewer;
+    }
+    Ok(hash.finish().ok_or_else(|| invalid(begin, FIELD_TWICE))?.wrap())
+}
+
+fn compact_hash(
+    input: &mut AnyInput<'_>,
+    kind: u8,
+    limits: &Thresholds,
+    scratch: &mut Scratch,
+) -> Result<Value, Error> {
+    let (begin, hash) = (input.offset(), &mut scratch.builders.hash);
+    let mut compact = scratch.templates.begin(input, kind)?;
+    for name in &*Arc::clone(&compact.names) {
+        if !hash.add(Text::Bytes(name), Text::Bytes(&compact.next_value(input)?), limits) {
+            return Err(invalid(begin, FIELD_TWICE));
+        }
     }
     Ok(hash.finish().ok_or_else(|| invalid(begin, FIELD_TWICE))?.wrap())
 }

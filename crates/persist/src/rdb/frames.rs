@@ -1,7 +1,7 @@
 //! Cuts an RDB file into runs of whole keys without decoding them, so that other threads can do that. The format has no
 //! boundaries, so one thread must follow the lengths of all values. It also checks the file's checksum.
 //!
-//! Streams, very large values and everything that is not a key are decoded here. So is anything that looks damaged, which
+//! Streams, compact hashes, very large values and everything that is not a key are decoded here. So is anything that looks damaged, which
 //! gives the same error as a plain [`Reader`].
 
 use std::io::{self, BufRead, Read};
@@ -11,6 +11,7 @@ use larder_store::Thresholds;
 use super::input::{Input, Length, simple_text};
 use super::module::tag;
 use super::note::AUX_NAME;
+use super::source::Source;
 use super::{Error, Item, Reader, Reason, Version, code, opcode};
 
 /// A larger key is not framed, because its written form would be in memory beside its value.
@@ -36,7 +37,7 @@ pub struct Keys {
 }
 
 /// A file that is being cut.
-pub struct Frames<R> {
+pub struct Frames<R: BufRead> {
     reader: Reader<R>,
     /// The bytes that were passed before it turned out that their item cannot be framed.
     unframed: Option<Vec<u8>>,
@@ -92,7 +93,7 @@ impl Keys {
 
     /// Decodes them. Each item is an [`Item::Entry`] or an [`Item::EmptyKey`], and nothing may be read after an error.
     pub fn decode(&self) -> impl Iterator<Item = Result<Item, Error>> {
-        let input = Input::at(self.bytes.as_slice(), self.offset);
+        let input = Input::at(Source::Plain(self.bytes.as_slice()), self.offset);
         let mut reader = Reader::behind_head(input, self.version, &self.limits);
         reader.db = self.db;
         let end = self.offset + self.bytes.len() as u64;
@@ -108,7 +109,7 @@ impl<R: BufRead> Frames<R> {
         Frames { reader, unframed: None }
     }
 
-    /// How many bytes were read.
+    /// How many bytes of the file were read.
     pub fn offset(&self) -> u64 {
         self.reader.offset()
     }
@@ -133,12 +134,12 @@ impl<R: BufRead> Frames<R> {
     }
 
     fn frame_keys(&mut self, run_bytes: usize) -> Result<Keys, Error> {
-        let offset = self.offset();
+        let offset = self.reader.input.offset();
         let mut end = offset;
         self.reader.input.begin_capture()?;
         while end - offset < run_bytes as u64 && self.may_be_key()? {
             match self.skip_key(end + KEY_BYTES_MAX) {
-                Ok(()) => end = self.offset(),
+                Ok(()) => end = self.reader.input.offset(),
                 Err(Unframed::Decode) => break,
                 Err(Unframed::Failed(error)) => return Err(error),
             }
@@ -208,12 +209,14 @@ impl<R: BufRead> Frames<R> {
 
     /// Decodes the item that begins with these bytes, and goes on in the file.
     fn decode_unframed(&mut self, passed: &[u8]) -> Result<Option<Item>, Error> {
-        let Reader { input, version, limits, db, .. } = &mut self.reader;
+        let Reader { input, version, limits, db, scratch, .. } = &mut self.reader;
         let offset = input.offset() - passed.len() as u64;
-        let source = passed.chain(Rest(input));
+        let source = Source::Plain(passed.chain(Rest(input)));
         let mut reader = Reader::behind_head(Input::at(source, offset), *version, limits);
         reader.db = *db;
+        std::mem::swap(&mut reader.scratch, scratch);
         let (item, end) = (reader.next_item()?, reader.offset());
+        std::mem::swap(&mut reader.scratch, scratch);
         reader.into_source()?;
         match end == input.offset() {
             true => Ok(item),

@@ -72,6 +72,16 @@ impl<R: BufRead> Input<R> {
 }
 
 impl<R: BufRead + ?Sized> Input<R> {
+    pub fn source(&self) -> &R {
+        &self.source
+    }
+
+    /// The source, right behind what was taken.
+    pub fn settled_source(&mut self) -> Result<&mut R, Error> {
+        self.settle()?;
+        Ok(&mut self.source)
+    }
+
     /// The position of the next byte.
     pub fn offset(&self) -> u64 {
         self.base + self.taken as u64

@@ -11,8 +11,10 @@ mod note;
 mod packed;
 mod producers;
 mod read;
+mod source;
 mod split;
 mod stream;
+mod templates;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -111,7 +113,7 @@ impl Version {
 #[derive(Debug, thiserror::Error)]
 #[error("{reason} at byte {offset}")]
 pub struct Error {
-    /// The byte at which what is wrong begins.
+    /// The byte at which what is wrong begins. In a compressed file, it counts the decompressed bytes.
     pub offset: u64,
     /// What is wrong.
     pub reason: Reason,
@@ -129,12 +131,6 @@ pub enum Reason {
     /// The first bytes are of something else.
     #[error("not an RDB file")]
     NotRdb,
-    /// Valkey 9.2 or later has compressed the whole file with this codec.
-    #[error(
-        "Larder cannot read a file that Valkey has compressed as a whole. Set `rdbcompression yes` on Valkey, and write the file \
-         again with SAVE or BGREWRITEAOF. The {0} compression begins"
-    )]
-    Compressed(&'static str),
     /// A version that we do not read.
     #[error("{} RDB version {number} is not supported", if *valkey { "Valkey" } else { "Redis" })]
     Version {
@@ -176,8 +172,10 @@ pub enum Reason {
 mod opcode {
     /// Redis 17: a key that is never evicted.
     pub const REDIS_KEY_NOEVICT: u8 = 241;
-    /// Valkey 81: a command within the file; Redis 15: the field names of compact hashes.
+    /// Valkey 81: a command within the file.
     pub const VALKEY_UPDATE: u8 = 242;
+    /// Redis 15: the field names of compact hashes.
+    pub const REDIS_TEMPLATE: u8 = 242;
     /// Valkey 80: slot import; Redis 13: metadata of keys.
     pub const SLOT_IMPORT: u8 = 243;
     pub const SLOT_INFO: u8 = 244;
@@ -228,9 +226,11 @@ mod code {
     /// With entries that are pending for nobody (Redis 8.8).
     pub const REDIS_STREAM_5: u8 = 27;
     pub const REDIS_ARRAY: u8 = 28;
-    /// Four forms of hashes whose field names stand elsewhere in the file.
-    pub const REDIS_HASH_TEMPLATE_FIRST: u8 = 29;
-    pub const REDIS_HASH_TEMPLATE_LAST: u8 = 32;
+    /// Compact hashes (Redis 8.10). Those of a file name their template by its number, and those of a payload bring it along.
+    pub const REDIS_COMPACT_LISTPACK: u8 = 29;
+    pub const REDIS_COMPACT_LISTPACK_BY_NUMBER: u8 = 30;
+    pub const REDIS_COMPACT_ARRAY: u8 = 31;
+    pub const REDIS_COMPACT_ARRAY_BY_NUMBER: u8 = 32;
     pub const REDIS_ROARING_BITMAP: u8 = 33;
     pub const REDIS_SET_LISTPACK_TTL: u8 = 34;
     pub const REDIS_SET_TTL: u8 = 35;

@@ -9,8 +9,9 @@ use larder_store::{Note, Thresholds, Value};
 use super::input::Input;
 use super::note::AUX_NAME;
 use super::producers::{self, ProducerUpdate};
+use super::source::{self, Source};
 use super::{Error, Reason, Version, code, opcode};
-use super::{decode, module};
+use super::{decode, module, templates};
 
 /// What a file says next.
 #[derive(Debug)]
@@ -86,14 +87,14 @@ pub enum Eviction {
 }
 
 /// A file that is being read.
-pub struct Reader<R> {
-    pub(super) input: Input<R>,
+pub struct Reader<R: BufRead> {
+    pub(super) input: Input<Source<R>>,
     pub(super) version: Version,
     pub(super) limits: Thresholds,
     pub(super) db: u64,
     pub(super) done: bool,
     verifies: bool,
-    scratch: decode::Scratch,
+    pub(super) scratch: decode::Scratch,
 }
 
 impl<R: BufRead> Reader<R> {
@@ -102,16 +103,16 @@ impl<R: BufRead> Reader<R> {
     /// # Errors
     /// If it is no RDB file, or of a version that we do not read.
     pub fn new(source: R, limits: &Thresholds) -> Result<Reader<R>, Error> {
-        let mut input = Input::new(source);
+        let mut input = Input::new(Source::Plain(source));
         let fail = |reason| Error { offset: 0, reason };
-        let magic: [u8; 9] = input.array()?;
-        // Valkey's envelope has its own version, and then the codec.
-        if let [b'V', b'C', b'S', _, codec, ..] = magic {
-            return Err(fail(Reason::Compressed(match codec {
-                1 => "LZ4",
-                2 => "zstd",
-                _ => "unknown",
-            })));
+        let mut magic: [u8; 9] = input.array()?;
+        if magic.starts_with(source::MAGIC) {
+            let mut head = [0; source::HEAD_BYTES];
+            let bytes = magic.into_iter().chain(input.array::<3>()?);
+            head.iter_mut().zip(bytes).for_each(|(place, byte)| *place = byte);
+            let rest = input.into_source()?.into_inner();
+            input = Input::new(Source::compressed(head, rest).map_err(fail)?);
+            magic = input.array()?;
         }
         let version = match Version::from_magic(&magic) {
             Some(Ok(version)) => version,
@@ -121,7 +122,11 @@ impl<R: BufRead> Reader<R> {
         Ok(Reader::behind_head(input, version, limits))
     }
 
-    pub(super) fn behind_head(input: Input<R>, version: Version, limits: &Thresholds) -> Reader<R> {
+    pub(super) fn behind_head(
+        input: Input<Source<R>>,
+        version: Version,
+        limits: &Thresholds,
+    ) -> Reader<R> {
         let scratch = decode::Scratch::default();
         Reader { input, version, limits: *limits, db: 0, done: false, verifies: true, scratch }
     }
@@ -137,9 +142,9 @@ impl<R: BufRead> Reader<R> {
         self.version
     }
 
-    /// How many bytes were read.
+    /// How many bytes of the file were read.
     pub fn offset(&self) -> u64 {
-        self.input.offset()
+        self.input.source().compressed_offset().unwrap_or(self.input.offset())
     }
 
     /// The source, right behind the last item: after `End`, behind the file.
@@ -147,7 +152,7 @@ impl<R: BufRead> Reader<R> {
     /// # Errors
     /// If the source fails.
     pub fn into_source(self) -> Result<R, Error> {
-        self.input.into_source()
+        self.input.into_source().map(Source::into_inner)
     }
 
     /// The next item; `None` after `End`.
@@ -158,8 +163,9 @@ impl<R: BufRead> Reader<R> {
         if self.done {
             return Ok(None);
         }
-        let offset = self.input.offset();
-        let item = match self.input.byte()? {
+        let first = self.next_opcode()?;
+        let offset = self.input.offset() - 1;
+        let item = match first {
             opcode::AUX => match (self.text()?, self.text()?) {
                 (name, text) if name == AUX_NAME => self.noted_entry(offset, &text)?,
                 (name, text) if name == producers::AUX_NAME => {
@@ -188,6 +194,19 @@ impl<R: BufRead> Reader<R> {
             first => self.entry(offset, first)?,
         };
         Ok(Some(item))
+    }
+
+    /// The first byte of the next record. Templates of hashes are no items, so they are read on the way.
+    #[inline]
+    pub(super) fn next_opcode(&mut self) -> Result<u8, Error> {
+        loop {
+            match self.input.byte()? {
+                opcode::REDIS_TEMPLATE if matches!(self.version, Version::Redis(15..)) => {
+                    self.scratch.templates.read_one(&mut self.input)?;
+                }
+                first => return Ok(first),
+            }
+        }
     }
 
     fn text(&mut self) -> Result<Vec<u8>, Error> {
@@ -279,16 +298,16 @@ impl<R: BufRead> Reader<R> {
         let valkey = matches!(self.version, Version::Valkey(_));
         match kind {
             code::REDIS_STREAM_4 | code::REDIS_STREAM_5 if !valkey => None,
+            _ if templates::is_compact(kind) && !valkey => None,
             code::MODULE_PRE_GA | code::REDIS_STREAM_4..=code::REDIS_RATE_LIMIT => {
                 Some(decode::refusal(kind, self.version))
             }
             opcode::REDIS_KEY_NOEVICT if !valkey => {
                 Some(Reason::Unsupported("Redis's opcode 241 (keys that are never evicted)"))
             }
-            opcode::VALKEY_UPDATE => Some(Reason::Unsupported(match valkey {
-                true => "Valkey's opcode 242 (commands within the file)",
-                false => "Redis's opcode 242 (compact hashes: hash-min-template-entries, HIMPORT)",
-            })),
+            opcode::VALKEY_UPDATE if valkey => {
+                Some(Reason::Unsupported("Valkey's opcode 242 (commands within the file)"))
+            }
             opcode::SLOT_IMPORT => {
                 Some(Reason::Unsupported("Redis's opcode 243 (metadata of keys)"))
             }
@@ -325,6 +344,8 @@ impl<R: BufRead> Reader<R> {
         if checked && expected != found {
             return Err(Error { offset, reason: Reason::Checksum { expected, found } });
         }
-        Ok(Item::End { checked })
+        let is_confirmed = self.input.settled_source()?.finish();
+        let is_confirmed = is_confirmed.map_err(|reason| self.input.error(reason))?;
+        Ok(Item::End { checked: checked || is_confirmed })
     }
 }

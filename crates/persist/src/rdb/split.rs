@@ -17,6 +17,8 @@ use super::input::{Input, Length};
 use super::module::tag;
 use super::note::{AUX_NAME, PAYLOAD_TAG};
 use super::producers::{self, ProducerUpdate};
+use super::source::Source;
+use super::templates;
 use super::{Error, Reader, Reason, Version, code, decode, module, opcode, stream};
 use crate::lzf::{self, Expander};
 
@@ -98,7 +100,7 @@ impl ValueClass {
 }
 
 /// A snapshot or a payload that is being read.
-pub struct Splitter<R> {
+pub struct Splitter<R: BufRead> {
     reader: Reader<R>,
     part_bytes: usize,
     /// The type of the value that comes next.
@@ -122,7 +124,7 @@ impl<R: BufRead> Splitter<R> {
     /// # Errors
     /// The source fails, or the type is not one that we have.
     pub fn of_payload(source: R, part_bytes: usize) -> Result<Splitter<R>, Error> {
-        let mut input = Input::new(source);
+        let mut input = Input::new(Source::Plain(source));
         let kind = input.byte()?;
         // The version stands at the end. Only release candidates of Redis wrote the one type that both lines have.
         let version = match kind {
@@ -165,8 +167,9 @@ impl<R: BufRead> Splitter<R> {
     pub fn next_key(&mut self, head: &mut KeyHead) -> Result<Record, Error> {
         (head.deadline, head.note, self.producers) = (None, None, None);
         loop {
+            let first = self.reader.next_opcode()?;
             let input = &mut self.reader.input;
-            match input.byte()? {
+            match first {
                 opcode::AUX => self.aux(head)?,
                 opcode::SELECT => head.db = input.length()?,
                 opcode::RESIZE => (0..2).try_for_each(|_| input.length().map(drop))?,
@@ -257,6 +260,7 @@ impl<R: BufRead> Splitter<R> {
     ) -> Result<(), E> {
         self.out.clear();
         let fields: &[Field] = match self.kind {
+            kind if templates::is_compact(kind) => return self.compact_hash(accept),
             code::STRING => return self.string(accept),
             _ if self.class() == ValueClass::Stream => return self.stream(accept),
             kind => fields_of(kind, self.reader.version),
@@ -268,7 +272,7 @@ impl<R: BufRead> Splitter<R> {
         match self.kind {
             code::MODULE_2 => self.copy_module()?,
             _ if fields.is_empty() => self.copy(Field::Text).map(drop)?,
-            _ => return self.collection(fields, accept),
+            _ => return self.plain_collection(fields, accept),
         }
         accept(Part::Payload(self.sealed()))
     }
@@ -280,15 +284,50 @@ impl<R: BufRead> Splitter<R> {
         &self.out
     }
 
-    fn collection<E: From<Error>>(
+    fn plain_collection<E: From<Error>>(
         &mut self,
         fields: &[Field],
-        mut accept: impl FnMut(Part<'_>) -> Result<(), E>,
+        accept: impl FnMut(Part<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let total = self.reader.input.length()?;
         if self.kind == code::SET && total > (self.part_bytes as u64).div_ceil(ELEMENT_OVERHEAD) {
             return self.members(total, accept);
         }
+        let copy = |this: &mut Self| {
+            fields.iter().try_fold(0_u64, |sum, field| Ok(sum.saturating_add(this.copy(*field)?)))
+        };
+        self.collection(total, copy, accept)
+    }
+
+    /// It comes out as a plain hash, because no other server has its template.
+    fn compact_hash<E: From<Error>>(
+        &mut self,
+        accept: impl FnMut(Part<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let Reader { input, scratch, .. } = &mut self.reader;
+        let mut compact = scratch.templates.begin(input, self.kind)?;
+        self.kind = code::HASH;
+        self.out.push(self.kind);
+        let names = std::sync::Arc::clone(&compact.names);
+        let mut left = names.iter();
+        let copy = |this: &mut Self| {
+            let (value, before) = (compact.next_value(&mut this.reader.input)?, this.out.len());
+            for text in left.next().into_iter().chain([&value]) {
+                write_length(&mut this.out, text.len() as u64);
+                this.out.extend_from_slice(text);
+            }
+            Ok((this.out.len() - before) as u64 + 2 * ELEMENT_OVERHEAD)
+        };
+        self.collection(names.len() as u64, copy, accept)
+    }
+
+    /// `copy` appends the next element to `out`, and returns about the memory that it takes once it is decoded.
+    fn collection<E: From<Error>>(
+        &mut self,
+        total: u64,
+        mut copy: impl FnMut(&mut Self) -> Result<u64, Error>,
+        mut accept: impl FnMut(Part<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
         self.out.push(LENGTH_OF_32_BITS);
         let (count_at, mut left) = (self.out.len(), total);
         while left > 0 {
@@ -296,9 +335,7 @@ impl<R: BufRead> Splitter<R> {
             self.out.extend_from_slice(&[0; 4]);
             let (mut count, mut weight) = (0_u32, 0_u64);
             while left > 0 && weight < self.part_bytes as u64 {
-                for field in fields {
-                    weight = weight.saturating_add(self.copy(*field)?);
-                }
+                weight = weight.saturating_add(copy(self)?);
                 (count, left) = (count + 1, left - 1);
             }
             if let Some(place) = self.out.get_mut(count_at..count_at + 4) {

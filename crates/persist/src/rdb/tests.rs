@@ -10,6 +10,8 @@ use proptest::prelude::*;
 
 use super::*;
 
+mod peers;
+
 const ALWAYS: Millis = Millis(i64::MIN);
 
 /// A value in a form that can be compared and printed.
@@ -545,12 +547,10 @@ fn newer_files_are_read_but_for_what_is_new_in_them() {
         assert_eq!(plain[0], "0 [107] None None text [118]");
         for (item, name) in [
             (28, "the type array"),
-            (30, "a compact hash (hash-min-template-entries, HIMPORT)"),
             (33, "a roaring bitmap"),
             (34, "a set whose members have TTLs"),
             (36, "a rate limit (GCRA)"),
             (241, "Redis's opcode 241 (keys that are never evicted)"),
-            (242, "Redis's opcode 242 (compact hashes: hash-min-template-entries, HIMPORT)"),
             (243, "Redis's opcode 243 (metadata of keys)"),
         ] {
             let error = read_newer(magic, &[item, 1, b'k']).unwrap_err();
@@ -559,16 +559,6 @@ fn newer_files_are_read_but_for_what_is_new_in_them() {
     }
     let unknown = read_newer(b"VALKEY080", &[28, 1, b'k']).unwrap_err();
     assert_eq!(unknown, "unknown type or opcode 28 at byte 9", "the numbers are Redis's");
-}
-
-#[test]
-fn a_file_that_valkey_has_compressed_is_refused_with_its_cure() {
-    for (head, codec) in
-        [(b"VCS\x01\x01\0\x01\x04\x22", "LZ4"), (b"VCS\x01\x02\0\x01\x28\xb5", "zstd")]
-    {
-        let error = read_newer(head, &[]).unwrap_err();
-        assert!(error.contains(codec) && error.contains("rdbcompression yes"), "{error}");
-    }
 }
 
 /// The name is a text with its length, and a key may follow.
