@@ -177,7 +177,7 @@ pub struct Answer {
     pub removal: Option<Removal>,
     /// The records are complete from that removal on.
     pub is_last: bool,
-    /// Flushes and large invalidations since then, the newest first. The key may not have been among their keys.
+    /// Flushes since then, and large invalidations whose filter has the key, the newest first. It may not have been among their keys.
     pub mass_removals: Vec<Removal>,
     /// When this server began to record the key's slot.
     pub since: Millis,
@@ -420,7 +420,7 @@ impl KeyHistory {
         };
         let periods = self.periods.lock();
         let since = periods.since(slot);
-        let reach = since.max(forgotten).max(periods.forgotten());
+        let mut reach = since.max(forgotten).max(periods.forgotten());
         let stamp = found.map_or(Stamp::default(), |(_, entry)| entry.stamp());
         let removal = found.map(|(kind, entry)| {
             let (author, port) = if kind == Kind::Command { entry.author() } else { (0, 0) };
@@ -441,17 +441,20 @@ impl KeyHistory {
             client: self.authors.client(mass.author),
             port: mass.author.port(),
         };
-        let may_include = |mass: &&Mass| {
+        let mut mass_removals = Vec::new();
+        for mass in periods.mass_removals(db, slot, stamp) {
             let filter = &self.shard(hash).lock().invalidated;
-            mass.reason != Reason::Invalidated
-                || !filter.covers(mass.began)
-                || filter.may_have(hash, mass.author)
-        };
-        let mass_removals = periods.mass_removals(db, slot, stamp).filter(may_include);
+            if mass.reason != Reason::Invalidated || filter.may_have(hash, mass.author) {
+                mass_removals.push(mass);
+            } else if mass.began <= filter.forgotten() {
+                // The filter has lost keys of this invalidation, which is a gap in the records and no cause.
+                reach = reach.max(filter.forgotten());
+            }
+        }
         Answer {
             removal,
             is_last: stamp > reach,
-            mass_removals: mass_removals.map(describe).collect(),
+            mass_removals: mass_removals.into_iter().map(describe).collect(),
             since: since.time(),
             reach: reach.time(),
         }

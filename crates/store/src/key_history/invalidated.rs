@@ -47,9 +47,8 @@ impl Invalidated {
         is_first
     }
 
-    /// Whether it has all keys of an invalidation that began at this stamp.
-    pub fn covers(&self, began: Stamp) -> bool {
-        began > self.forgotten
+    pub fn forgotten(&self) -> Stamp {
+        self.forgotten
     }
 
     pub fn may_have(&self, hash: u64, author: Author) -> bool {

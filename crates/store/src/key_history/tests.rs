@@ -62,6 +62,7 @@ fn deletions_and_kept_keys_outlast_an_hour_of_evictions_and_a_large_invalidation
         }
         history.review(now);
     }
+    assert!(ask(&history, PAGES + 500 * 36_000).is_last);
     invalidate(&history, TAGGED..TAGGED + 300_000, time(36_001));
     assert!(history.memory() <= (1 << 30) / 500, "{}", history.memory());
 
@@ -82,19 +83,22 @@ fn deletions_and_kept_keys_outlast_an_hour_of_evictions_and_a_large_invalidation
         );
         assert!(!deleted.is_last || tenth > 35_900, "the evictions since then are forgotten");
     }
-    let tagged = ask(&history, TAGGED + 5);
+    let tagged = ask(&history, TAGGED + 299_995);
     let causes: Vec<Reason> = tagged.mass_removals.iter().map(|it| it.reason).collect();
     assert_eq!((tagged.removal, causes), (None, vec![Reason::Invalidated]));
-    assert!(ask(&history, PAGES + 500 * 36_000).is_last);
 }
 
 #[test]
-fn an_invalidation_is_a_possible_cause_for_all_its_keys_and_few_others() {
-    for (count, others_max) in [(900, 1), (40_000, 30), (500_000, 1000)] {
+fn an_invalidation_is_a_possible_cause_for_its_keys_and_few_others_or_else_a_gap() {
+    for (count, others_max, overflows) in
+        [(900, 1, false), (40_000, 30, false), (500_000, 40, true)]
+    {
         let history = history(0);
         invalidate(&history, 0..count, Millis(START + 1));
         let is_possible = |key: &u64| !ask(&history, *key).mass_removals.is_empty();
-        assert!((0..count).step_by(97).all(|key| is_possible(&key)));
+        let has_gap = |key: &u64| ask(&history, *key).reach > Millis(START);
+        assert!((0..count).step_by(97).all(|key| is_possible(&key) || has_gap(&key)));
+        assert_eq!((0..count).step_by(97).any(|key| has_gap(&key)), overflows);
         assert!((count..count + 1000).filter(is_possible).count() <= others_max, "{count}");
     }
 }
