@@ -6,7 +6,7 @@
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};
-use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use larder_server::AllocatorFigures;
@@ -22,23 +22,42 @@ struct Counter {
     bytes: AtomicIsize,
     /// What `bytes` was when the thread's present work began; `IDLE` while it has none.
     before_work: AtomicIsize,
+    is_taken: AtomicBool,
+}
+
+impl Counter {
+    const fn new() -> Counter {
+        Counter {
+            bytes: AtomicIsize::new(0),
+            before_work: AtomicIsize::new(IDLE),
+            is_taken: AtomicBool::new(false),
+        }
+    }
+}
+
+/// Returns the thread's counter when the thread ends. Without a counter, the buffers of a thread's work would evict keys.
+struct Tenancy;
+
+impl Drop for Tenancy {
+    fn drop(&mut self) {
+        return_counter(COUNTERS);
+    }
 }
 
 const IDLE: isize = isize::MAX;
 
-static USED: [Counter; COUNTERS] =
-    [const { Counter { bytes: AtomicIsize::new(0), before_work: AtomicIsize::new(IDLE) } };
-        COUNTERS];
+static USED: [Counter; COUNTERS] = [const { Counter::new() }; COUNTERS];
+/// So many counters behind the first have ever been taken.
 static THREADS: AtomicUsize = AtomicUsize::new(0);
 
 /// The bytes of the threads that have called [`observe`]. They are in none of the counters above.
-static OBSERVED: Counter =
-    Counter { bytes: AtomicIsize::new(0), before_work: AtomicIsize::new(IDLE) };
+static OBSERVED: Counter = Counter::new();
 /// Such a thread has this in place of its counter's position.
 const OBSERVER: usize = usize::MAX - 1;
 
 thread_local! {
     static MINE: Cell<usize> = const { Cell::new(usize::MAX) };
+    static TENANCY: Tenancy = const { Tenancy };
     /// The last sum of [`estimate`], and the thread's own part of it.
     static LAST_SUM: Cell<(usize, isize)> = const { Cell::new((0, 0)) };
     /// How many more estimates may use that sum.
@@ -54,7 +73,7 @@ const ESTIMATE_DRIFT: usize = 16 << 10;
 pub fn used_memory() -> usize {
     // The caller may be checking an estimate that has become wrong.
     USES_LEFT.set(0);
-    let threads = THREADS.load(Ordering::Relaxed).min(COUNTERS);
+    let threads = THREADS.load(Ordering::Relaxed);
     let sum: isize =
         USED.iter().take(threads + 1).map(|counter| counter.bytes.load(Ordering::Relaxed)).sum();
     in_use(sum)
@@ -127,7 +146,7 @@ pub fn observe() {
     if MINE.get() == usize::MAX {
         MINE.with(take_counter);
     }
-    MINE.set(OBSERVER);
+    return_counter(OBSERVER);
 }
 
 /// The bytes that observing threads hold, which are at most `bound`. Their sum drifts, because some memory is freed by another
@@ -235,14 +254,31 @@ fn count(bytes: isize) {
     }
 }
 
-/// A counter for this thread alone, behind the first; those that come late have none.
+/// A counter for this thread alone, behind the first. While all are taken, a further thread has none.
 #[cold]
 fn take_counter(mine: &Cell<usize>) -> usize {
-    let at = THREADS.fetch_add(1, Ordering::Relaxed).min(COUNTERS);
-    mine.set(at);
+    let take = |counter: &Counter| !counter.is_taken.swap(true, Ordering::Acquire);
+    let free = USED.iter().skip(1).position(take);
+    THREADS.fetch_max(free.map_or(0, |at| at + 1), Ordering::Relaxed);
+    // This comes first, because registering the destructor may allocate.
+    mine.set(free.unwrap_or(COUNTERS));
+    if TENANCY.try_with(|_| ()).is_err() {
+        return_counter(COUNTERS);
+    }
     #[cfg(target_os = "linux")]
     crate::pieces::adopt();
-    at
+    mine.get()
+}
+
+/// The counter keeps its bytes, which may outlive the thread, and its next thread goes on from them.
+fn return_counter(instead: usize) {
+    if let Some(own) = USED.split_at(1).1.get(MINE.get()) {
+        MINE.set(instead);
+        own.before_work.store(IDLE, Ordering::Relaxed);
+        own.is_taken.store(false, Ordering::Release);
+    } else if instead == OBSERVER {
+        MINE.set(OBSERVER);
+    }
 }
 
 /// Bytes between two size classes up to 64. `.cargo/config.toml` sets 8, but cargo reads that file only inside the checkout:
@@ -680,6 +716,21 @@ mod tests {
         assert_eq!(large_ones(), 2);
         let _after_work = elsewhere();
         assert_eq!(large_ones(), 3);
+    }
+
+    #[test]
+    fn a_thread_has_a_counter_however_many_have_ended() {
+        const LARGE: usize = 1 << 20;
+        let _alone = alone();
+        for _ in 0..2 * COUNTERS {
+            let work = std::thread::spawn(|| {
+                drop(std::hint::black_box(Box::new(0)));
+                set_working(true);
+                let _buffer = std::hint::black_box(Vec::<u8>::with_capacity(LARGE));
+                own_in_progress()
+            });
+            assert_eq!(work.join().unwrap(), LARGE);
+        }
     }
 
     #[test]
