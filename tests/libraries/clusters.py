@@ -45,6 +45,9 @@ class Node:
     def kill(self) -> None:
         self.stage.ask(f"kill {self.port}")
 
+    def shut_down(self) -> None:
+        self.stage.ask(f"shut-down {self.port}")
+
     def start(self) -> None:
         self.stage.ask(f"start {self.port}")
 

@@ -1,28 +1,21 @@
-"""A new cluster of several primaries, whose nodes have seen no request yet."""
+"""A new cluster of several primaries, whose nodes have seen no request of an application yet."""
+
+from collections.abc import Sequence
 
 import redis
-from stage import PATIENCE, Server, reserve_port, until
-
-SLOTS = 16384
+from stage import PATIENCE, new_cluster
 
 
 class Shards:
-    def __init__(self, count: int) -> None:
-        buses = [reserve_port() for _ in range(count)]
-        self.forward_ports = [reserve_port() for _ in range(count)]
-        options = ["--cluster-enabled", "yes", "--cluster-require-full-coverage", "no", "--appendonly", "yes"]
-        self.nodes = [Server(*options, "--cluster-port", bus, "--forward-port", port) for bus, port in zip(buses, self.forward_ports)]
-        for at, node in enumerate(self.nodes):
-            node.ask("CLUSTER", "ADDSLOTSRANGE", SLOTS * at // count, SLOTS * (at + 1) // count - 1)
-            node.ask("CLUSTER", "MEET", "127.0.0.1", self.nodes[0].port, buses[0])
-        self.settle()
+    def __init__(self, count: int, features: Sequence[str] = ()) -> None:
+        # No node is replaced, so a short timeout could only take a lease away on a busy machine.
+        options = ["cluster-require-full-coverage no", "appendonly yes", "cluster-node-timeout 15000"]
+        self.stage = new_cluster(count, 0, *options, features=features)
+        self.nodes = self.stage.nodes
+        self.forward_ports = [node.forwarding for node in self.nodes]
         self.port = self.forward_ports[0]
         self.client = redis.Redis("127.0.0.1", self.port, socket_timeout=PATIENCE)
         self.ask = self.client.execute_command
-
-    def settle(self) -> None:
-        wanted = ["cluster_state:ok", f"cluster_slots_ok:{SLOTS}"]
-        until(lambda: all(it in str(node.ask("CLUSTER", "INFO")) for node in self.nodes for it in wanted))
 
     def close(self) -> None:
         for node in self.nodes:

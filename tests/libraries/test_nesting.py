@@ -16,7 +16,6 @@ from stage import (
     DEFAULT_HOLDOFF,
     LANGUAGES,
     WITH_DOUBLES,
-    Server,
     User,
     each,
     names,
@@ -29,8 +28,8 @@ FIRST, SECOND, THIRD = "{b}", "{c}", "{a}"
 ROWS = 8
 
 
-def three_shards(test: unittest.TestCase) -> Shards:
-    test.addCleanup((shards := Shards(3)).close)
+def three_shards(test: unittest.TestCase, *features: str) -> Shards:
+    test.addCleanup((shards := Shards(3, features)).close)
     return shards
 
 
@@ -198,12 +197,6 @@ class Broadcasts(unittest.TestCase):
         self.shards.ask("CACHE.GET", f"{SECOND}part", "LEASE", 0, "PART")
         self.shards.ask("CACHE.SET", f"{THIRD}outer", 1, "TTL", 600_000, "TAGS", 1, f"{SECOND}part")
 
-    def restart(self, node: Server) -> None:
-        node.process.terminate()
-        node.process.wait()
-        node.start()
-        self.shards.settle()
-
     def test_a_program_that_nests_nothing_needs_only_the_shard_of_the_key(self) -> None:
         for tag in [FIRST, SECOND, THIRD]:
             self.shards.ask("CACHE.SET", tag, 1, "TTL", 600_000, "TAGS", 1, "t")
@@ -219,7 +212,9 @@ class Broadcasts(unittest.TestCase):
 
     def test_a_restarted_node_broadcasts_until_no_shard_has_tags(self) -> None:
         self.nest()
-        self.restart(self.shards.nodes[1])
+        self.shards.nodes[1].shut_down()
+        self.shards.nodes[1].start()
+        self.shards.stage.heal()
         self.shards.ask("CACHE.CHANGED", f"{SECOND}part")
         assert not self.shards.client.exists(f"{THIRD}outer")
         before = self.shards.broadcasts()
@@ -227,6 +222,8 @@ class Broadcasts(unittest.TestCase):
         assert self.shards.broadcasts() == before
 
     def test_a_node_that_gains_the_slot_of_a_part_broadcasts(self) -> None:
+        # Keepers move a slot only with its keys.
+        self.shards = three_shards(self, "votes")
         self.nest()
         slot, first = (self.shards.nodes[0].ask("CLUSTER", *it) for it in [["KEYSLOT", SECOND], ["MYID"]])
         for node in self.shards.nodes:

@@ -265,6 +265,7 @@ fn a_rolling_restart_of_larder_up_keeps_the_data_and_the_mode() {
 #[test]
 #[ignore = "needs several servers"]
 fn unfit_nodes_and_damaged_files_are_refused() {
+    // The mode must refuse a cluster without keepers, and the tool must add them.
     let mut trial = Trial::create("abc", "", 3, "--replicas 2 --no-keepers");
     let cluster = &mut trial.cluster;
     assert_eq!(cluster[1].ask("CONFIG SET replica-read-only no"), "OK");

@@ -113,6 +113,7 @@ fn a_removed_node_is_not_ready_until_it_is_added_again() {
     let (mut cluster, ports) = with_probes("abc", "");
     let readiness = || get(ports[2], "/readyz");
     until("a node that has never joined is ready", || readiness().0 == 200);
+    // Two nodes stay, which are too few for keepers.
     cluster.expect("create @0 @1 @2 --replicas 2 --no-keepers --yes", 0, &[]);
     cluster.expect("remove @0 @2 --yes", 0, &[]);
     until("it is not ready", || readiness().1.contains("was removed"));

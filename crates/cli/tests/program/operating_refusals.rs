@@ -54,6 +54,7 @@ fn unfit_nodes_are_refused() {
 #[test]
 #[ignore = "needs several servers"]
 fn two_zones_are_too_few() {
+    // The refusal counts the primaries of a zone, which matters only where they vote.
     let cluster = Operated::start("ababab", "");
     let create = "create @0 @1 @2 @3 @4 @5 --replicas 1 --no-keepers --dry-run";
     cluster.expect(create, 1, &["too few zones", "2 of the 3 primaries", "--allow-risk"]);

@@ -77,6 +77,7 @@ fn answer(world: &mut World, request: &str) -> Result<String> {
         "tool" => drop(world.tool(rest)?),
         "heal" => drop(world.heal()?),
         "kill" => world.kill(&[node()?])?,
+        "shut-down" => world.shut_down(node()?)?,
         "start" => world.start(&[node()?])?,
         "pause" => world.pause(&[node()?])?,
         "resume" => world.resume(&[node()?])?,
