@@ -9,7 +9,7 @@ pub mod features;
 mod forming;
 pub mod ledger;
 pub mod node;
-mod profile;
+pub mod profile;
 pub mod recipe;
 pub mod replies;
 pub mod round;

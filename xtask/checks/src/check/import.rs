@@ -7,13 +7,12 @@ mod site;
 mod speed;
 pub mod tool;
 
-use std::process::Command;
-
 use anyhow::{Context, Result, ensure};
 use larder_checks::Subject;
 use larder_testing::{Folder, Peer};
 
 use crate::foreign;
+use crate::stage::features::{TLS, VOTES};
 use load::Load;
 use site::{Form, Site};
 use tool::Tool;
@@ -22,8 +21,6 @@ use tool::Tool;
 const SOURCE_RIGHTS: &str = "~* &* +@read +@connection +@transaction +info +role +time +cluster +function|list +psubscribe +psync +replconf";
 const TARGET_RIGHTS: &str =
     "~* +@read +@write +@connection +@transaction +info +time +cluster +function";
-/// What a managed service takes away.
-const RENAMED: [&str; 4] = ["PSYNC", "SYNC", "CONFIG", "MIGRATE"];
 
 /// `None` stands for Larder.
 struct Case {
@@ -36,12 +33,12 @@ struct Case {
     method: &'static str,
 }
 
-const PAIR: Form = Form { shards: 0, has_replica: true, has_tls: false, is_restricted: false };
-const LONE: Form = Form { has_replica: false, ..PAIR };
+const PAIR: Form = Form { shards: 0, replicas: 1, features: &[], is_restricted: false };
+const LONE: Form = Form { replicas: 0, ..PAIR };
 const VALKEY: Option<Peer> = Some(Peer::Valkey91);
 const REDIS: Option<Peer> = Some(Peer::Redis88);
 
-const CASES: [Case; 6] = [
+const CASES: [Case; 7] = [
     Case {
         name: "redis",
         source: (REDIS, PAIR),
@@ -51,21 +48,28 @@ const CASES: [Case; 6] = [
     },
     Case {
         name: "valkey-cluster",
-        source: (VALKEY, Form { shards: 3, has_tls: true, ..PAIR }),
-        target: (None, Form { shards: 4, has_tls: true, ..LONE }),
+        source: (VALKEY, Form { shards: 3, features: &[TLS, VOTES], ..PAIR }),
+        target: (None, Form { shards: 4, features: &[TLS], ..LONE }),
         denied: "",
         method: "as a replica, with",
     },
     Case {
         name: "managed",
         source: (VALKEY, Form { is_restricted: true, ..LONE }),
-        target: (None, Form { shards: 3, ..LONE }),
+        target: (None, Form { shards: 3, features: &[VOTES], ..LONE }),
         denied: "",
         method: "client tracking",
     },
     Case {
         name: "back",
         source: (None, Form { shards: 2, ..PAIR }),
+        target: (VALKEY, LONE),
+        denied: "",
+        method: "as a replica, with",
+    },
+    Case {
+        name: "back-with-votes",
+        source: (None, Form { shards: 2, features: &[VOTES], ..PAIR }),
         target: (VALKEY, LONE),
         denied: "",
         method: "as a replica, with",
@@ -124,11 +128,7 @@ pub fn run(args: &Args) -> Result<()> {
     }
     let wants_all = args.cases.is_empty();
     for case in CASES.iter().filter(|case| wants_all || is_named(case.name)) {
-        println!(
-            "{}: {}",
-            case.name,
-            play(case, &setup(200_000)).with_context(|| format!("importing: {}", case.name))?
-        );
+        play(case, &setup(200_000)).with_context(|| format!("importing: {}", case.name))?;
     }
     if wants_all || is_named("memcached") {
         println!("memcached: {}", items::run(&setup(200_000)).context("importing: memcached")?);
@@ -136,34 +136,25 @@ pub fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn play(case: &Case, setup: &Setup) -> Result<String> {
-    let folder = Folder::new(&format!("import-{}", case.name));
-    ensure!(
-        Command::new(&setup.tool)
-            .arg("tls-init")
-            .arg(folder.path("tls"))
-            .output()?
-            .status
-            .success(),
-        "tls-init fails"
-    );
-    let start = |(peer, form): (Option<Peer>, Form), rights: &str| {
-        Site::start(&peer.map_or(Ok(setup.server.clone()), foreign::peer)?, form, rights, &folder)
+fn play(case: &Case, setup: &Setup) -> Result<()> {
+    let recipe = |name, (peer, form): (Option<Peer>, Form), rights: &str| {
+        let server = peer.map_or(Ok(setup.server.clone()), foreign::peer);
+        server.map(|server| form.recipe(&setup.tool, name, server, rights))
     };
-    let mut source = start(case.source, &format!("{SOURCE_RIGHTS} {}", case.denied))?;
-    let mut target = start(case.target, TARGET_RIGHTS)?;
+    let source = recipe("source", case.source, &format!("{SOURCE_RIGHTS} {}", case.denied))?;
+    let target = recipe("target", case.target, TARGET_RIGHTS)?;
+    crate::stage::play(source, |source| {
+        crate::stage::play(target, |target| import(case, setup, Site(source), Site(target)))
+    })
+}
+
+fn import(case: &Case, setup: &Setup, mut source: Site<'_>, mut target: Site<'_>) -> Result<()> {
+    let folder = Folder::new(&format!("import-{}", case.name));
     let has_databases = case.source.1.shards == 0 && case.target.1.shards == 0;
     load::fill(&source, setup.keys, has_databases)?;
-    let load = Load::start(source.ports(), has_databases);
-    let line = |source: &Site, target: &Site, command: &str| {
-        let tls = folder.path("tls").display().to_string();
-        let files = format!("--cacert {tls}/ca.crt --cert {tls}/client.crt --key {tls}/client.key");
-        format!(
-            "{command} {} {} {}",
-            source.url(),
-            target.url(),
-            if case.source.1.has_tls { &files } else { "" }
-        )
+    let load = Load::start(source.0, has_databases);
+    let line = |source: &Site<'_>, target: &Site<'_>, command: &str| {
+        format!("{command} {} {}", source.arguments("source"), target.arguments("target"))
     };
     let import = line(&source, &target, "import --follow --allow-crossslot");
 
@@ -189,7 +180,7 @@ fn play(case: &Case, setup: &Setup) -> Result<String> {
         tool.wait_for("again.")?;
         tool.wait_for("The copy is complete")?;
     }
-    if case.target.1.has_replica {
+    if case.target.1.replicas > 0 {
         target.fail_over()?;
         tool.wait_for("again.")?;
         tool.wait_for("The copy is complete")?;
@@ -207,11 +198,12 @@ fn play(case: &Case, setup: &Setup) -> Result<String> {
     let (expected, found) = (source.digests()?, target.digests()?);
     let differing: Vec<_> = expected.symmetric_difference(&found).take(10).collect();
     ensure!(differing.is_empty(), "the digests differ: {differing:#?}");
-    ensure!(
-        target.ask_primaries("FCALL answer 0")?.iter().all(|reply| reply == "42"),
-        "a library is missing"
-    );
+    for port in target.primaries()? {
+        ensure!(target.0.ask(port, "FCALL answer 0")? == 42, "a library is missing");
+    }
     let output = tool.interrupt()?;
     ensure!(!output.contains(site::PASSWORD), "a password was printed");
-    Ok(format!("{} keys are equal after {commands} commands, a kill and a failover", found.len()))
+    let (name, keys) = (case.name, found.len());
+    println!("{name}: {keys} keys are equal after {commands} commands, a kill and a failover");
+    Ok(())
 }

@@ -53,6 +53,8 @@ pub const FOLLOW_PRIMARY: &str = "follow-primary";
 pub const INIT_FILES: &str = "init-files";
 /// With those files, the forwarding, reader and Sentinel ports have no TLS, as after `init --plain-clients`.
 pub const PLAIN_CLIENTS: &str = "plain-clients";
+/// larder.conf and users.acl of packaging/recommended.
+pub const RECOMMENDED_FILES: &str = "recommended-files";
 /// One password for everybody, which Redis and Valkey understand too.
 pub const ONE_PASSWORD: &str = "one-password";
 
@@ -119,6 +121,7 @@ pub const FEATURES: &[Feature] = &[
 /// The features that only fixed rounds have. Each settles what several groups above choose one by one.
 const PRESETS: &[Feature] = &[
     feature(INIT_FILES, "users", ""),
+    feature(RECOMMENDED_FILES, "users", ""),
     feature(ONE_PASSWORD, "users", ""),
     feature(PLAIN_CLIENTS, "tls", ""),
 ];

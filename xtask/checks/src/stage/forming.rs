@@ -14,17 +14,20 @@ const RESERVED_NODES: usize = 2;
 impl World {
     /// Starts the home site and its entrance, and waits until it is whole.
     pub fn form(&mut self) -> Result<()> {
-        if let Some((shards, replicas)) = self.recipe.shape {
+        let usual = if self.features.has(ONE_SHARD) { (1, 2) } else { (3, 1) };
+        let (shards, replicas) = self.recipe.shape.unwrap_or(usual);
+        if self.is_cluster(HOME) {
             self.form_cluster(shards, replicas)
-        } else if self.features.has(ONE_SHARD) {
-            self.form_cluster(1, 2)
-        } else if self.is_cluster(HOME) {
-            self.form_cluster(3, 1)
         } else {
-            let primary = self.add_nodes(HOME, 2)?[0];
-            self.appoint(primary)?;
-            self.heal().map(drop)
+            self.form_lone(HOME, replicas)
         }
+    }
+
+    /// Starts a site that is no cluster: a primary with so many replicas.
+    pub fn form_lone(&mut self, site: usize, replicas: usize) -> Result<()> {
+        let primary = self.add_nodes(site, 1 + replicas)?[0];
+        self.appoint(primary)?;
+        self.eventually("does-not-heal", |world| world.shards(site)).map(drop)
     }
 
     /// The nodes of the home site: the primaries in the order of their slots, and then their replicas in the same order.

@@ -9,12 +9,13 @@ use anyhow::{Context, Result};
 use larder_testing::{Server, free_ports};
 
 use super::features::{
-    FULL, Features, INIT_FILES, MAXMEMORY, ONE_PASSWORD, PLAIN_CLIENTS, TLS, USERS,
+    FULL, Features, INIT_FILES, MAXMEMORY, ONE_PASSWORD, PLAIN_CLIENTS, RECOMMENDED_FILES, TLS,
+    USERS,
 };
 use super::profile;
 use super::recipe::Recipe;
 use super::shared::{NODE_TIMEOUT, PASSWORD, Port};
-use crate::check::faults::control::Control;
+use crate::check::faults::control::{Control, Fault};
 
 const OLDER_AOF: &str = "older-aof";
 
@@ -28,6 +29,8 @@ pub struct Node {
     /// Outside a cluster, the primary that it replicates from its next start on.
     pub primary: Option<u16>,
     pub disk: Option<Control>,
+    /// What its disk does from the first moment of its next start.
+    pub fault_at_start: Option<Fault>,
     process: Option<Server>,
 }
 
@@ -56,6 +59,7 @@ impl Node {
             zone: None,
             primary: None,
             disk: None,
+            fault_at_start: None,
             process: None,
         }
     }
@@ -69,7 +73,9 @@ impl Node {
     pub fn configure(&self, recipe: &Recipe, surroundings: &Surroundings<'_>) -> Result<()> {
         let Surroundings { features, seeds, .. } = surroundings;
         fs::create_dir_all(&self.folder)?;
-        let mut lines = if features.has(INIT_FILES) {
+        let mut lines = if features.has(RECOMMENDED_FILES) {
+            profile::install_recommended(&self.folder, surroundings.app_password)?
+        } else if features.has(INIT_FILES) {
             let own =
                 format!("cluster-seeds {seeds}\ncluster-announce-human-nodename n{}", self.port);
             [profile::install(recipe, &self.folder)?, vec![own]].concat()
@@ -82,7 +88,9 @@ impl Node {
         // The copies are compared by DEBUG DIGEST-VALUE.
         lines.extend(["enable-debug-command yes".to_owned(), recipe.options.clone()]);
         lines.extend(features.0.iter().map(|feature| feature.options.to_owned()));
-        fs::write(self.folder.join("larder.conf"), lines.join("\n") + "\n")?;
+        let text = lines.join("\n") + "\n";
+        let text = if self.is_larder() { text } else { text.replace("tls-regions yes\n", "") };
+        fs::write(self.folder.join("larder.conf"), text)?;
         self.set_clock(0)
     }
 
@@ -96,7 +104,7 @@ impl Node {
             lines.push(format!("http-port {}", Port::Http.of(self.port)));
             let further = [
                 ("forward", Port::Forwarding, true),
-                ("memcached", Port::Memcached, !features.has(INIT_FILES)),
+                ("memcached", Port::Memcached, !features.has_any(&[INIT_FILES, RECOMMENDED_FILES])),
                 ("reader", Port::Reader, *is_cluster),
                 ("sentinel", Port::Sentinel, *is_cluster),
             ];
@@ -131,11 +139,9 @@ impl Node {
         if let Some(shim) = &recipe.shim {
             let libraries = std::env::join_paths(recipe.faketime.iter().chain([shim]))?;
             let folder = self.folder.canonicalize()?;
-            self.disk.insert(Control::create(&folder.join("faults"))?).put_under(
-                &mut command,
-                Path::new(&libraries),
-                &folder,
-            );
+            let disk = self.disk.insert(Control::create(&folder.join("faults"))?);
+            disk.put_under(&mut command, Path::new(&libraries), &folder);
+            self.fault_at_start.take().map_or(Ok(()), |fault| disk.arm(&fault))?;
         }
         self.process = Some(Server::launch(command, self.port)?);
         Ok(())

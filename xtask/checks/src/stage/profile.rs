@@ -1,14 +1,15 @@
-//! The files of `larder init`. All nodes share one address, so each gets ports and a name of its own, and nothing else changes.
+//! The files of `larder init`, and those of packaging/recommended. All nodes share one address, so each gets ports and a name of its own, and nothing else changes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::features::PLAIN_CLIENTS;
 use super::recipe::Recipe;
 use super::shared::PASSWORD;
+use crate::foreign;
 
 /// The profile's folder, below that of the stage.
 pub const PROFILE: &str = "prod";
@@ -40,12 +41,36 @@ pub fn install(recipe: &Recipe, folder: &Path) -> Result<Vec<String>> {
         let entry = entry?;
         fs::copy(entry.path(), folder.join(entry.file_name()))?;
     }
-    let is_shared = |line: &&str| {
+    Ok(lines_without(&fs::read_to_string(folder.join("larder.conf"))?, &OF_THE_MACHINE))
+}
+
+/// The same for the recommended files. Paths, addresses and passwords are left to their reader.
+pub fn install_recommended(folder: &Path, app_password: &str) -> Result<Vec<String>> {
+    let users = recommended("users.acl")?
+        .replace("APP_PASSWORD", &format!(">{app_password}"))
+        .replace("LARDER_PASSWORD", &format!(">{PASSWORD}"))
+        .replace("MONITOR_PASSWORD", ">for-monitoring");
+    fs::write(folder.join("users.acl"), users)?;
+    let own = format!(
+        "bind 127.0.0.1\naclfile users.acl\nmasterauth {PASSWORD}\ncluster-secret {PASSWORD}"
+    );
+    Ok([lines_without(&recommended("larder.conf")?, &["dir", "bind", "aclfile"]), vec![own]]
+        .concat())
+}
+
+/// The text of a file in packaging/recommended.
+pub fn recommended(file: &str) -> Result<String> {
+    let path = foreign::root().join("packaging/recommended").join(file);
+    fs::read_to_string(&path).with_context(|| path.display().to_string())
+}
+
+/// The lines of a configuration that set neither a port nor one of these options.
+fn lines_without(text: &str, options: &[&str]) -> Vec<String> {
+    let is_kept = |line: &&str| {
         let name = line.split(' ').next().unwrap_or_default();
-        !name.ends_with("port") && !OF_THE_MACHINE.contains(&name)
+        !name.ends_with("port") && !options.contains(&name)
     };
-    let text = fs::read_to_string(folder.join("larder.conf"))?;
-    Ok(text.lines().filter(is_shared).map(str::to_owned).collect())
+    text.lines().filter(is_kept).map(str::to_owned).collect()
 }
 
 /// Copies the proxy's files into its folder, with the ports of these nodes.

@@ -25,7 +25,7 @@ pub struct Recipe {
     /// The folder for all files and logs.
     pub folder: PathBuf,
     pub features: Features,
-    /// The number of shards and of replicas in each, if the cluster differs from that of its feature.
+    /// The number of shards and of replicas in each, if they differ from those of the feature. Outside a cluster only the replicas count.
     pub shape: Option<(usize, usize)>,
     pub route: Route,
     /// Lines for the configuration file of every node. Those of the features override them.

@@ -12,7 +12,7 @@ use larder_checks::transport;
 use larder_net::{KeyFile, TlsConfig};
 use larder_testing::{Client, Patience, free_ports};
 
-use super::features::{INIT_FILES, ONE_PASSWORD, PLAIN_CLIENTS, TLS, USERS};
+use super::features::{INIT_FILES, ONE_PASSWORD, PLAIN_CLIENTS, RECOMMENDED_FILES, TLS, USERS};
 use super::profile::{self, PROFILE};
 use super::recipe::Recipe;
 
@@ -20,6 +20,8 @@ use super::recipe::Recipe;
 pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The password of the operator, and of the users `nodes` and `link`.
 pub const PASSWORD: &str = "the-secret-of-the-stage";
+/// The first password of the applications' user.
+pub const APP_PASSWORD: &str = "the-secret-of-the-application";
 /// The site that has the round's topology, and that most events strike.
 pub const HOME: usize = 0;
 /// The second region, which is one server.
@@ -123,7 +125,7 @@ impl Stage {
     /// Writes the recipe's profile or certificates into its folder.
     pub fn new(recipe: &Recipe) -> Result<Stage> {
         let features = &recipe.features;
-        let app_password = "the-secret-of-the-application".to_owned();
+        let app_password = APP_PASSWORD.to_owned();
         let tls = if features.has(INIT_FILES) {
             profile::write(recipe, &app_password)?;
             Some(TlsConfig::to_connect(&recipe.folder.join(PROFILE).join("ca.crt"), None))
@@ -141,7 +143,7 @@ impl Stage {
         Ok(Stage {
             tls: tls.transpose().map_err(|error| anyhow!(error))?,
             has_plain_clients: features.has(PLAIN_CLIENTS),
-            has_users: features.has_any(&[INIT_FILES, USERS, ONE_PASSWORD]),
+            has_users: features.has_any(&[INIT_FILES, RECOMMENDED_FILES, USERS, ONE_PASSWORD]),
             operator: if features.has(ONE_PASSWORD) { "default" } else { "larder" },
             app_user: if features.has(USERS) { "app" } else { "default" },
             // The proxy's reader port is the next one.

@@ -79,7 +79,8 @@ impl World {
         }
     }
 
-    fn spawn_tool(&self, line: &str) -> Result<Child> {
+    /// Starts `larder`, and returns at once.
+    pub fn spawn_tool(&self, line: &str) -> Result<Child> {
         self.log(&format!("larder {line}"));
         let output = File::create(self.tool_log())?;
         let mut command = Command::new(&self.recipe.subject);
@@ -109,7 +110,8 @@ impl World {
         self.recipe.folder.join("tool.log")
     }
 
-    fn tool_output(&self) -> Result<String> {
+    /// What the latest tool has printed.
+    pub fn tool_output(&self) -> Result<String> {
         Ok(String::from_utf8_lossy(&fs::read(self.tool_log())?).trim_end().to_owned())
     }
 

@@ -359,11 +359,12 @@ impl World {
         self.stage.state().pace = pace;
     }
 
-    /// Outside a cluster: makes this node the home site's primary, and all others its replicas.
+    /// Outside a cluster: makes this node its site's primary, and all others its replicas.
     pub fn appoint(&mut self, primary: u16) -> Result<()> {
         self.log(&format!("{primary} becomes primary"));
         self.ask(primary, "REPLICAOF NO ONE")?;
-        for port in self.ports(HOME) {
+        let site = (0..self.sites.len()).find(|site| self.ports(*site).contains(&primary));
+        for port in self.ports(site.context("no such node")?) {
             self.node(port)?.primary = (port != primary).then_some(primary);
             if port != primary && self.node(port)?.is_running() {
                 self.ask(port, &format!("REPLICAOF 127.0.0.1 {primary}"))?;

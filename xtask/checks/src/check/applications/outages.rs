@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use larder_testing::Client;
 
-use super::site::{BROKEN, FULL, HANGS, NODES, PASSWORD, Route, SERVICE, Site};
+use super::site::{BROKEN, FULL, HANGS, NODES, Route, SERVICE, Site};
 use super::{Subject, side_by_side};
 use crate::check::faults::control::{CHANGES, SYNC, WRITE};
+use crate::stage::shared::APP_PASSWORD;
 
 /// How long the client writes after the failure has begun.
 const SPAN: Duration = Duration::from_secs(12);
@@ -81,7 +82,7 @@ pub fn run(args: &Args) -> Result<()> {
 
 /// Returns when the disks have been slow for several fsyncs.
 fn slow_down(site: &Site, nodes: impl IntoIterator<Item = usize>, ms: u64) -> Result<()> {
-    nodes.into_iter().try_for_each(|node| site.disk(node).slow_down(ms))?;
+    nodes.into_iter().try_for_each(|node| site.disk(node)?.slow_down(ms))?;
     sleep(Duration::from_secs(4));
     Ok(())
 }
@@ -118,6 +119,6 @@ fn find_primary(sentinel: u16) -> Result<Client> {
     let address =
         connect(sentinel)?.try_ask(["SENTINEL", "GET-MASTER-ADDR-BY-NAME", SERVICE])?.text();
     let mut client = connect(address.split_once(' ').context("no address")?.1.parse()?)?;
-    client.try_ask(["AUTH", PASSWORD])?;
+    client.try_ask(["AUTH", APP_PASSWORD])?;
     Ok(client)
 }

@@ -13,9 +13,10 @@ use anyhow::{Context, Result, bail};
 use larder_testing::{Client, Folder, PATIENCE};
 
 use super::catalog::Programs;
-use super::site::{Endpoint, PASSWORD};
+use super::site::Endpoint;
 use super::tally::{Count, Tally};
 use crate::foreign;
+use crate::stage::shared::APP_PASSWORD;
 
 /// Ends a worker and its children, which have their own process group, when the check closes the input or dies.
 const SUPERVISE: &str = r#""$@" & read -r _; kill -KILL 0"#;
@@ -148,7 +149,7 @@ impl<'p> Process<'p> {
             .env("APP_QUEUE", if self.endpoint.is_sharded { "{work}" } else { "work" })
             .env("APP_RETRIES", if self.endpoint.has_retries { "yes" } else { "" })
             .env("APP_SERVICE", self.endpoint.service.unwrap_or_default())
-            .env("APP_PASSWORD", PASSWORD)
+            .env("APP_PASSWORD", APP_PASSWORD)
             .env("APP_PAUSE", self.pause_file())
             .env("APP_JOURNAL", self.folder.path("journal"));
         if let Some(profile) = &self.endpoint.profile {

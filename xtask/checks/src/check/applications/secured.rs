@@ -12,10 +12,11 @@ use larder_testing::{Folder, Server, free_ports};
 
 use super::catalog::{Application, Programs};
 use super::load::Load;
-use super::site::{Endpoint, MACHINES, NODES, recommended};
+use super::site::{Endpoint, MACHINES, NODES};
 use super::tally::{COLUMNS, Count, Tally};
 use crate::check::profile::Tool;
 use crate::foreign;
+use crate::stage::profile::recommended;
 
 pub const SCENE: &str = "secured";
 const USERS: [&str; 10] = [

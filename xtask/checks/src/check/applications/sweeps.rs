@@ -33,7 +33,7 @@ pub fn slow_disks(site: &Site, ms: u64) -> Result<()> {
 }
 
 fn slow_down(site: &Site, nodes: &[usize], ms: u64) -> Result<()> {
-    nodes.iter().try_for_each(|node| site.disk(*node).slow_down(ms))?;
+    nodes.iter().try_for_each(|node| site.disk(*node)?.slow_down(ms))?;
     sleep(Duration::from_millis(ms + 4000));
     nodes.iter().try_for_each(|node| site.repair_disk(*node))
 }
@@ -42,17 +42,17 @@ fn slow_down(site: &Site, nodes: &[usize], ms: u64) -> Result<()> {
 pub fn lag(site: &Site, ms: u64) -> Result<()> {
     let primary = site.primary()?;
     for node in (0..NODES).filter(|node| *node != primary) {
-        site.node(node).try_ask(format!("CLIENT PAUSE {ms} WRITE"))?;
+        site.admin(node)?.try_ask(format!("CLIENT PAUSE {ms} WRITE"))?;
     }
     sleep(Duration::from_millis(ms));
     Ok(())
 }
 
 pub fn pause(site: &Site, ms: u64) -> Result<()> {
-    let primary = site.node(site.primary()?);
-    primary.signal("-STOP")?;
+    let primary = site.primary()?;
+    site.signal_server(primary, "-STOP")?;
     sleep(Duration::from_millis(ms));
-    Ok(primary.signal("-CONT")?)
+    site.signal_server(primary, "-CONT")
 }
 
 /// Prints every point, and then the worst one of each sweep as a table in Markdown.
@@ -83,7 +83,7 @@ pub fn run(args: &Args) -> Result<()> {
 
 /// The slowest of about 200 writes a second on one connection, none of which may fail.
 fn longest_wait(site: &Site, fault: Fault, ms: u64) -> Result<Duration> {
-    let mut client = site.node(site.primary()?).try_connect()?;
+    let mut client = site.admin(site.primary()?)?;
     std::thread::scope(|scope| {
         let played = scope.spawn(|| fault(site, ms).map(|()| sleep(Duration::from_secs(2))));
         let mut longest = Duration::ZERO;

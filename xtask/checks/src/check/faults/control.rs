@@ -73,20 +73,6 @@ impl Control {
         command.env("LARDER_FAULTS_CONTROL", &self.path).env("LARDER_FAULTS_FOLDER", folder);
     }
 
-    /// The same for a server of the test kit.
-    pub fn put_setup_under(
-        &self,
-        setup: larder_testing::Setup,
-        shim: &Path,
-        folder: &Path,
-    ) -> larder_testing::Setup {
-        setup
-            .dir(folder)
-            .env("LD_PRELOAD", shim.display())
-            .env("LARDER_FAULTS_CONTROL", self.path.display())
-            .env("LARDER_FAULTS_FOLDER", folder.display())
-    }
-
     /// From now on this fails.
     pub fn arm(&self, fault: &Fault) -> Result<()> {
         self.arm_with_delay(fault, 0)

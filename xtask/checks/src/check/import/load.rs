@@ -7,9 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use larder_base::{Rng, Slot};
+use larder_checks::servers::eventually;
 use larder_testing::Client;
 
-use super::site::{Site, eventually};
+use super::site::Site;
+use crate::stage::shared::HOME;
+use crate::stage::world::World;
 
 const BATCH: usize = 40;
 const LIBRARY: &str =
@@ -87,9 +90,9 @@ pub fn store(client: &mut Client, lines: impl Iterator<Item = String>) -> Result
 }
 
 /// Writes about so many keys, and a key of each type that is too large for one piece.
-pub fn fill(site: &Site, keys: usize, has_databases: bool) -> Result<()> {
+pub fn fill(site: &Site<'_>, keys: usize, has_databases: bool) -> Result<()> {
     for port in site.primaries()? {
-        let mut client = Client::try_to(port)?;
+        let mut client = site.0.stage.admin(port)?;
         client.try_ask(["FUNCTION", "LOAD", LIBRARY])?;
         let small = (0..keys).map(|number| match number % 4 {
             0 => format!("HSET record:{number} name n{number} age 7"),
@@ -137,7 +140,8 @@ pub struct Load {
 }
 
 impl Load {
-    pub fn start(ports: Vec<u16>, has_databases: bool) -> Load {
+    pub fn start(world: &World, has_databases: bool) -> Load {
+        let (stage, ports) = (Arc::clone(&world.stage), world.ports(HOME));
         let (is_stopped, batches) =
             (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let (stops, count) = (Arc::clone(&is_stopped), Arc::clone(&batches));
@@ -151,7 +155,7 @@ impl Load {
                     .map(|_| draw(templates[rng.below_usize(templates.len())], &mut rng))
                     .collect();
                 for (port, client) in ports.iter().zip(&mut clients) {
-                    let connected = client.take().or_else(|| Client::try_to(*port).ok());
+                    let connected = client.take().or_else(|| stage.admin(*port).ok());
                     *client = connected
                         .and_then(|mut it| it.try_pipeline_any(&lines).is_ok().then_some(it));
                 }
@@ -164,7 +168,12 @@ impl Load {
 
     pub fn wait_for_batches(&self, count: usize) -> Result<()> {
         let goal = self.batches.load(Ordering::Relaxed) + count;
-        eventually("the client has written", || Ok(self.batches.load(Ordering::Relaxed) >= goal))
+        (goal - count + 1..=goal).try_for_each(|next| {
+            eventually(|| {
+                ensure!(self.batches.load(Ordering::Relaxed) >= next, "the client is stuck");
+                Ok(())
+            })
+        })
     }
 
     /// Returns the number of commands.

@@ -1,173 +1,144 @@
-//! One side of an import: a server or a cluster of any product. The checks use its plain ports as the default user, and the tool
-//! gets a user of its own.
+//! One side of an import: a server or a cluster of any product on the stage. The checks are its default user, and the tool gets a
+//! user of its own.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use larder_checks::servers;
-use larder_testing::{Client, Folder, Reply, Server, Setup, free_port};
+use anyhow::{Context, Result, ensure};
+use larder_testing::Reply;
 
-use super::RENAMED;
+use crate::stage::features::{Features, LONE, THREE_SHARDS, TLS};
+use crate::stage::recipe::{Recipe, Route};
+use crate::stage::shared::{HOME, nap};
+use crate::stage::world::{Shard, World};
 
 pub const PASSWORD: &str = "tiger-lily";
-const PATIENCE: Duration = Duration::from_secs(300);
+/// What a managed service takes away.
+const RENAMED: [&str; 4] = ["PSYNC", "SYNC", "CONFIG", "MIGRATE"];
 
 #[derive(Clone, Copy)]
 pub struct Form {
     /// 0: it is no cluster.
     pub shards: usize,
-    /// Whether the first primary has a replica.
-    pub has_replica: bool,
-    pub has_tls: bool,
+    pub replicas: usize,
+    pub features: &'static [&'static str],
     /// Whether it lacks the commands that managed services take away.
     pub is_restricted: bool,
 }
 
-pub struct Site {
-    form: Form,
-    /// The replica is the last one.
-    nodes: Vec<Server>,
-    /// The ports that the tool uses.
-    tool_ports: Vec<u16>,
-}
+pub struct Site<'w>(pub &'w mut World);
 
-pub fn eventually(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
-    let begun = Instant::now();
-    loop {
-        match holds() {
-            Ok(true) => return Ok(()),
-            last => ensure!(begun.elapsed() < PATIENCE, "waiting in vain until {what}: {last:?}"),
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
-pub fn ask(port: u16, line: &str) -> Result<String> {
-    Ok(Client::try_to(port)?.try_ask(line)?.text())
-}
-
-impl Site {
-    pub fn start(program: &str, form: Form, rights: &str, folder: &Folder) -> Result<Site> {
-        let user = format!("--user mover on >{PASSWORD} {rights}");
-        let mut setup = servers::setup(program).args(&user.split_whitespace().collect::<Vec<_>>());
+impl Form {
+    pub fn recipe(self, tool: &str, name: &str, server: String, rights: &str) -> Recipe {
+        // With a shorter timeout, the copy could cause a failover on a busy machine.
+        let mut lines =
+            vec![format!("user mover on >{PASSWORD} {rights}\ncluster-node-timeout 8000")];
         if rights.contains("-client|tracking") {
-            setup = setup.option("notify-keyspace-events", "EA");
+            lines.push("notify-keyspace-events EA".to_owned());
         }
-        for name in RENAMED.iter().filter(|_| form.is_restricted) {
-            setup = setup.args(&["--rename-command", name, ""]);
+        if self.is_restricted {
+            lines.extend(RENAMED.map(|name| format!("rename-command {name} \"\"")));
         }
-        let mut tool_ports = Vec::new();
-        let mut with_ports = |setup: Setup| {
-            let (port, file) = (free_port(), |name| folder.path("tls").join(name));
-            tool_ports.push(port);
-            if !form.has_tls {
-                return setup.port(port);
-            }
-            setup
-                .option("tls-port", port)
-                .option("tls-cert-file", file("server.crt").display())
-                .option("tls-key-file", file("server.key").display())
-                .option("tls-ca-cert-file", file("ca.crt").display())
-        };
-        let nodes = if form.shards > 0 {
-            let cluster = setup.cluster(form.shards, 0);
-            let cluster = if form.has_replica { cluster.replica_of(0) } else { cluster };
-            cluster.each(|_, setup| with_ports(setup)).try_start()?.nodes
-        } else {
-            let mut nodes = vec![with_ports(setup.clone()).try_start()?];
-            if form.has_replica {
-                nodes.push(with_ports(setup).try_start_replica_of(&nodes[0])?);
-            }
-            nodes
-        };
-        Ok(Site { form, nodes, tool_ports })
+        let topology = if self.shards == 0 { LONE } else { THREE_SHARDS };
+        Recipe {
+            features: Features::named(&[self.features, &[topology]].concat()),
+            shape: Some((self.shards, self.replicas)),
+            route: Route::Direct,
+            options: lines.join("\n"),
+            servers: vec![server],
+            patience: Duration::from_secs(300),
+            ..Recipe::deployed(tool, &format!("import-{name}"))
+        }
     }
+}
 
-    pub fn ports(&self) -> Vec<u16> {
-        self.nodes.iter().map(|node| node.port).collect()
-    }
-
-    pub fn url(&self) -> String {
-        format!(
-            "{}://mover:{PASSWORD}@127.0.0.1:{}",
-            if self.form.has_tls { "rediss" } else { "redis" },
-            self.tool_ports[0]
-        )
+impl Site<'_> {
+    /// Its URL, with the options for its certificates as the source or the target.
+    pub fn arguments(&self, side: &str) -> String {
+        let (address, tls) = (self.0.address(HOME), self.0.recipe.folder.join("tls"));
+        if !self.0.features.has(TLS) {
+            return format!("redis://mover:{PASSWORD}@{address}");
+        }
+        let files = [("cacert", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")];
+        let options =
+            files.map(|(name, file)| format!("--{side}-{name} {}", tls.join(file).display()));
+        format!("rediss://mover:{PASSWORD}@{address} {}", options.join(" "))
     }
 
     pub fn primaries(&self) -> Result<Vec<u16>> {
-        let roles: Vec<_> = self
-            .ports()
-            .into_iter()
-            .map(|port| Ok((port, ask(port, "ROLE")?)))
-            .collect::<Result<_>>()?;
-        Ok(roles
-            .into_iter()
-            .filter(|(_, role)| role.starts_with("master"))
-            .map(|(port, _)| port)
-            .collect())
+        let mut primaries = Vec::new();
+        for port in self.0.ports(HOME) {
+            primaries.extend(self.0.ask(port, "ROLE")?.starts_with("master").then_some(port));
+        }
+        Ok(primaries)
     }
 
-    pub fn ask_primaries(&self, line: &str) -> Result<Vec<String>> {
-        self.primaries()?.into_iter().map(|port| ask(port, line)).collect()
-    }
-
-    /// Kills the first primary, and promotes its replica. A server without PSYNC can have no replica, so it comes back with a
-    /// snapshot that lacks its last writes, as after a failover to a replica that lagged.
+    /// Kills the first primary for good, and has its replica promoted. A server without PSYNC can have no replica, so it comes back
+    /// with a snapshot that lacks its last writes, as after a failover to a replica that lagged.
     pub fn fail_over(&mut self) -> Result<()> {
-        if !self.form.has_replica {
-            ask(self.nodes[0].port, "SAVE")?;
-            std::thread::sleep(Duration::from_secs(1));
-            self.nodes[0].kill()?;
-            return Ok(self.nodes[0].start_again()?);
+        // The import may count as a replica, so the site is not whole for the stage.
+        let (primary, world) = (self.primaries()?[0], &mut *self.0);
+        let mut shard = Shard { primary, replicas: Vec::new() };
+        for port in world.ports(HOME) {
+            let info = world.info(port, "replication")?;
+            shard.replicas.extend(info.has("master_port", &primary.to_string()).then_some(port));
         }
-        drop(self.nodes.remove(0));
-        self.tool_ports.remove(0);
-        let replica = self.nodes[self.nodes.len() - 1].port;
-        ask(
-            replica,
-            if self.form.shards == 0 { "REPLICAOF NO ONE" } else { "CLUSTER FAILOVER TAKEOVER" },
-        )
-        .map(drop)
+        let Some(&replica) = shard.replicas.first() else {
+            world.ask(shard.primary, "SAVE")?;
+            nap(1000);
+            world.kill(&[shard.primary])?;
+            return world.start(&[shard.primary]);
+        };
+        world.discard(shard.primary);
+        if !world.is_cluster(HOME) {
+            world.appoint(replica)?;
+        } else if !world.has_keepers() {
+            world.ask(replica, "CLUSTER FAILOVER TAKEOVER")?;
+        }
+        world.await_heir(&shard).map(drop)
     }
 
-    /// Moves a slot to another primary key by key, slowly enough for clients to be redirected.
-    pub fn move_slot_of(&self, key: &str) -> Result<()> {
-        let primaries = self.primaries()?;
-        for port in &primaries {
-            eventually("the cluster serves", || {
-                Ok(ask(*port, "CLUSTER INFO")?.contains("cluster_state:ok"))
-            })?;
+    /// Moves a slot to another primary: whole with keepers, and otherwise key by key, slowly enough for clients to be redirected.
+    pub fn move_slot_of(&mut self, key: &str) -> Result<()> {
+        let (primaries, world) = (self.primaries()?, &mut *self.0);
+        let owns = |world: &World, port| world.ask(port, &format!("EXISTS {key}")).is_ok();
+        let from = world.eventually("not-served", |world| {
+            for port in &primaries {
+                ensure!(world.ask(*port, "CLUSTER INFO")?.contains("cluster_state:ok"), "{port}");
+            }
+            primaries.iter().copied().find(|port| owns(world, *port)).context("no owner")
+        })?;
+        let to = primaries.iter().copied().find(|port| *port != from).context("one shard")?;
+        let slot = world.ask(from, &format!("CLUSTER KEYSLOT {key}"))?;
+        let (from_id, to_id) = (world.ask(from, "CLUSTER MYID")?, world.ask(to, "CLUSTER MYID")?);
+        let insist = |world: &mut World, port, line: String| {
+            world.eventually("refused", |world| world.ask(port, &format!("CLUSTER {line}")))
+        };
+        if world.has_keepers() {
+            insist(world, from, format!("MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {to_id}"))?;
+            return world.eventually("move-does-not-end", |world| {
+                owns(world, to).then_some(()).context("the target redirects")
+            });
         }
-        let slot = ask(primaries[0], &format!("CLUSTER KEYSLOT {key}"))?;
-        let (owners, others): (Vec<u16>, Vec<u16>) =
-            primaries.iter().partition(|port| ask(**port, &format!("EXISTS {key}")).is_ok());
-        let (from, to) = (owners[0], others[0]);
-        let (from_id, to_id) = (ask(from, "CLUSTER MYID")?, ask(to, "CLUSTER MYID")?);
-        eventually("the move is accepted", || {
-            ask(to, &format!("CLUSTER SETSLOT {slot} IMPORTING {from_id}")).map(|_| true)
-        })?;
-        eventually("the move is accepted", || {
-            ask(from, &format!("CLUSTER SETSLOT {slot} MIGRATING {to_id}")).map(|_| true)
-        })?;
-        eventually("the slot is empty", || {
-            let keys = ask(from, &format!("CLUSTER GETKEYSINSLOT {slot} 2"))?;
-            Ok(keys.is_empty()
-                || ask(from, &format!("MIGRATE 127.0.0.1 {to} '' 0 60000 REPLACE KEYS {keys}"))
-                    .map(|_| false)?)
-        })?;
-        [to, from].into_iter().try_for_each(|port| {
-            ask(port, &format!("CLUSTER SETSLOT {slot} NODE {to_id}")).map(drop)
-        })
+        insist(world, to, format!("SETSLOT {slot} IMPORTING {from_id}"))?;
+        insist(world, from, format!("SETSLOT {slot} MIGRATING {to_id}"))?;
+        while let keys = insist(world, from, format!("GETKEYSINSLOT {slot} 2"))?.text()
+            && !keys.is_empty()
+        {
+            let migrate = format!("MIGRATE 127.0.0.1 {to} '' 0 60000 REPLACE KEYS {keys}");
+            world.eventually("refused", |world| world.ask(from, &migrate))?;
+            nap(20);
+        }
+        let assign = |port| insist(world, port, format!("SETSLOT {slot} NODE {to_id}")).map(drop);
+        [to, from].into_iter().try_for_each(assign)
     }
 
     /// For each key a line with its database, the server's digest of its value, its expiry time, and what digests leave out.
     pub fn digests(&self) -> Result<BTreeSet<String>> {
         let mut lines = BTreeSet::new();
         for port in self.primaries()? {
-            let mut client = Client::try_to(port)?;
-            for db in if self.form.shards == 0 { 0..2 } else { 0..1 } {
+            let mut client = self.0.stage.admin(port)?;
+            for db in if self.0.is_cluster(HOME) { 0..1 } else { 0..2 } {
                 client.try_ask(["SELECT", &db.to_string()])?;
                 for keys in client.try_ask("KEYS *")?.texts().chunks(500) {
                     // A stream may have no group, which XPENDING reports as an error.

@@ -6,7 +6,6 @@ use anyhow::{Result, ensure};
 use larder_checks::servers;
 use larder_testing::{Client, Folder, Peer, Server};
 
-use super::site::{ask, eventually};
 use super::tool::Tool;
 use super::{Setup, load};
 use crate::foreign;
@@ -32,7 +31,7 @@ pub fn run(setup: &Setup) -> Result<()> {
         tool.succeed()?;
         let seconds = begun.elapsed().as_secs_f64();
         ensure!(
-            ask(target.port, question)? == setup.keys.to_string(),
+            target.try_ask(question)?.text() == setup.keys.to_string(),
             "{question} differs after the import by {method}"
         );
         Ok((seconds, tool.peak_bytes))
@@ -44,7 +43,7 @@ pub fn run(setup: &Setup) -> Result<()> {
         misses.extend((is_slow || peak_bytes > PEAK_BYTES_MAX).then_some(line));
     };
 
-    ask(source.port, &format!("DEBUG POPULATE {} key 64", setup.keys))?;
+    source.try_ask(format!("DEBUG POPULATE {} key 64", setup.keys))?;
     let sync = full_sync(setup, &source)?;
     println!("{} keys, full sync: {sync:.1} s", setup.keys);
     for (method, ratio_max) in METHODS {
@@ -56,7 +55,7 @@ pub fn run(setup: &Setup) -> Result<()> {
             peak_bytes,
         );
     }
-    ask(source.port, "FLUSHALL")?;
+    source.try_ask("FLUSHALL")?;
     load::store(
         &mut Client::try_to(source.port)?,
         (0..setup.keys).map(|number| format!("SADD large member:{number}")),
@@ -75,9 +74,7 @@ pub fn run(setup: &Setup) -> Result<()> {
 
 fn full_sync(setup: &Setup, source: &Server) -> Result<f64> {
     let (replica, begun) = (servers::start(&setup.server, &[])?, Instant::now());
-    ask(replica.port, &format!("REPLICAOF 127.0.0.1 {}", source.port))?;
-    eventually("the replica is in sync", || {
-        Ok(ask(replica.port, "INFO replication")?.contains("link_status:up"))
-    })?;
+    replica.try_ask(format!("REPLICAOF 127.0.0.1 {}", source.port))?;
+    servers::wait_for(&replica, "INFO replication", "link_status:up")?;
     Ok(begun.elapsed().as_secs_f64())
 }

@@ -4,13 +4,17 @@ use anyhow::{Context, Result, ensure};
 use larder_checks::servers::eventually;
 use larder_testing::Client;
 
-/// Both keys have one slot, so they use one link, which keeps their order.
-const KEY: &str = "i:{apart}";
-const SIGNAL: &str = "i:{apart}signal";
+use crate::stage::shared::{ABROAD, HOME, Port};
+use crate::stage::world::World;
 
-/// Asks the first of a region's forwarding ports that acts as a primary.
+/// Both keys have one slot, so they use one link, which keeps their order.
+const KEY: &str = "p:{apart}";
+const SIGNAL: &str = "p:{apart}signal";
+
+/// Asks the first of a region's nodes whose forwarding port acts as a primary.
 fn ask(ports: &[u16], db: u8, line: &str) -> Result<String> {
-    let mut clients = ports.iter().filter_map(|port| Client::try_to(*port).ok());
+    let mut clients =
+        ports.iter().filter_map(|port| Client::try_to(Port::Forwarding.of(*port)).ok());
     let primary = clients.find_map(|mut it| it.try_ask("DEL absent").is_ok().then_some(it));
     let mut client = primary.context("no node takes writes")?;
     client.try_ask(format!("SELECT {db}"))?;
@@ -18,8 +22,9 @@ fn ask(ports: &[u16], db: u8, line: &str) -> Result<String> {
 }
 
 /// Deletes in every way in database 1 of each region, and checks that the other one loses nothing in either database.
-pub fn check_apart([first, second]: &[Vec<u16>; 2]) -> Result<()> {
-    let deletions = [&format!("DEL {KEY}"), "CACHE.INVALIDATE MATCH i:{apart}", "FLUSHDB"];
+pub fn check_apart(world: &World) -> Result<()> {
+    let [first, second] = &[HOME, ABROAD].map(|site| world.ports(site));
+    let deletions = [&format!("DEL {KEY}"), "CACHE.INVALIDATE MATCH p:{apart}", "FLUSHDB"];
     for (from, to) in [(first, second), (second, first)] {
         for (db, key) in [(0, KEY), (1, KEY), (0, SIGNAL)] {
             eventually(|| ask(to, db, &format!("SET {key} 1")).map(drop))?;

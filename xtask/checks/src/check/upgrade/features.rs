@@ -2,11 +2,11 @@
 //! old release creates them. After each step of the upgrade they must work on every node, and are then changed again.
 
 use anyhow::{Context, Result, ensure};
-use larder_checks::servers::eventually;
-use larder_testing::Server;
 
-use super::load::Caller;
-use super::site::{Site, tool};
+use super::run_tool;
+use crate::stage::app::App;
+use crate::stage::shared::Port;
+use crate::stage::world::{World, address};
 
 /// So many documents are added at a time. They are enough to reach every shard.
 const BATCH: usize = 8;
@@ -15,64 +15,70 @@ const INDEX: &str = "FT.CREATE documents ON JSON PREFIX 1 doc: SCHEMA $.number A
     $.place AS place VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
 
 /// The state of these features in one site.
-pub struct Features {
+pub struct Stored {
+    site: usize,
     /// The number of changes so far. The password, the option and the number of documents follow from it.
     changes: usize,
 }
 
-impl Features {
+impl Stored {
     /// Creates them with the old release.
-    pub fn create(site: &Site, old: &str) -> Result<Features> {
-        let mut features = Features { changes: 0 };
-        features.change(site, old)?;
-        primary(site)?.try_ask(INDEX)?;
-        features.verify(site)?;
-        Ok(features)
+    pub fn create(world: &mut World, site: usize) -> Result<Stored> {
+        let mut stored = Stored { site, changes: 0 };
+        stored.change(world)?;
+        world.ask(stored.primary(world)?, INDEX)?;
+        stored.verify(world)?;
+        Ok(stored)
     }
 
-    /// Checks what a step of the upgrade has left, and that the new tool can change it among the present nodes.
-    pub fn exercise(&mut self, site: &Site, new: &str) -> Result<()> {
-        self.verify(site)?;
-        self.change(site, new)?;
-        self.verify(site)
+    /// Checks what a step of the upgrade has left, and that the present tool can change it among the present nodes.
+    pub fn exercise(&mut self, world: &mut World) -> Result<()> {
+        self.verify(world)?;
+        self.change(world)?;
+        self.verify(world)
     }
 
-    fn change(&mut self, site: &Site, program: &str) -> Result<()> {
-        let mut caller = Caller::new(&site.ports()[0]);
+    fn primary(&self, world: &World) -> Result<u16> {
+        Ok(world.shards(self.site)?[0].primary)
+    }
+
+    fn change(&mut self, world: &mut World) -> Result<()> {
+        let mut app = App::new(&world.stage, Port::Usual, 0);
         for number in self.changes * BATCH..(self.changes + 1) * BATCH {
-            caller.ask(&format!("JSON.SET doc:{number} $ {}", document(number)))?;
-            caller.ask(&format!("BF.INSERT filter CAPACITY 8 ERROR 1e-9 ITEMS {number}"))?;
+            let key = format!("doc:{number}");
+            app.insist(self.site, &key, &format!("JSON.SET {key} $ {}", document(number)))?;
+            let insert = format!("BF.INSERT filter CAPACITY 8 ERROR 1e-9 ITEMS {number}");
+            app.insist(self.site, "filter", &insert)?;
         }
         // Only the first change gives rights, so the later ones depend on what the old release has stored.
-        let rights = if self.changes == 0 { "on ~doc:* +@all -@admin" } else { "" };
+        let rights = if self.changes == 0 { " on ~doc:* +@all -@admin" } else { "" };
         self.changes += 1;
-        let (seed, changes) = (primary(site)?.address(), self.changes);
-        tool(
-            program,
-            &format!("cluster user set --yes {seed} shop {rights} resetpass >secret-{changes}"),
-        )?;
-        tool(program, &format!("cluster config set --yes {seed} {OPTION} {changes}"))
+        let (seed, changes) = (address(self.primary(world)?), self.changes);
+        let user = format!("shop{rights} resetpass >secret-{changes}");
+        run_tool(world, &format!("cluster user set --yes {seed} {user}"))?;
+        run_tool(world, &format!("cluster config set --yes {seed} {OPTION} {changes}"))
     }
 
-    fn verify(&self, site: &Site) -> Result<()> {
+    fn verify(&self, world: &mut World) -> Result<()> {
         // Outside a cluster, a replica's forwarding port would answer from its own copy.
-        let mut caller = Caller::new(&[primary(site)?.port + 1]);
+        let mut client = world.stage.admin_at(self.primary(world)?, Port::Forwarding)?;
         for number in 0..self.changes * BATCH {
-            let found = caller.ask(&format!("JSON.GET doc:{number}"))?;
+            let found = client.try_ask(format!("JSON.GET doc:{number}"))?;
             ensure!(found == document(number), "doc:{number} is {found:?}");
             ensure!(
-                caller.ask(&format!("BF.EXISTS filter {number}"))? == 1,
+                client.try_ask(format!("BF.EXISTS filter {number}"))? == 1,
                 "the filter lacks {number}"
             );
         }
         // A replica gets a change a moment later, and a node that has started builds its index in the background.
-        site.nodes.iter().try_for_each(|node| {
-            eventually(|| self.verify_node(node)).with_context(|| format!("port {}", node.port))
+        world.ports(self.site).into_iter().try_for_each(|port| {
+            let verify = |world: &mut World| self.verify_node(world, port);
+            world.eventually("feature-differs", verify).with_context(|| format!("port {port}"))
         })
     }
 
-    fn verify_node(&self, node: &Server) -> Result<()> {
-        let (mut client, changes) = (node.try_connect()?, self.changes);
+    fn verify_node(&self, world: &World, port: u16) -> Result<()> {
+        let (mut client, changes) = (world.stage.admin(port)?, self.changes);
         let option = client.try_ask(["CONFIG", "GET", OPTION])?;
         ensure!(option == [OPTION, &changes.to_string()], "{option}, not {changes}");
 
@@ -102,8 +108,4 @@ impl Features {
 
 fn document(number: usize) -> String {
     format!(r#"{{"number":{number},"place":[{number},0.5]}}"#)
-}
-
-fn primary(site: &Site) -> Result<&Server> {
-    Ok(&site.nodes[site.shards()?[0].0])
 }
