@@ -41,6 +41,7 @@ jobs:
           name: gate-logs
           path: |
             target/steps
+            target/lints.log
             target/tests.log
 
   # The tests need Linux, so on macOS only the README's commands run.

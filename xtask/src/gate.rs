@@ -57,9 +57,9 @@ struct Step {
 enum Turn {
     /// Before all others, one at a time.
     First,
-    /// One at a time, from the start until the patient steps have ended. It needs no build, and has the lowest priority, so it takes
-    /// only the cores that the others leave idle.
-    Spare,
+    /// One at a time, from the start until the patient steps have ended. It needs no build, and uses mostly one core. With a lower
+    /// priority it would fall behind the build, and then leave the other cores idle.
+    Linting,
     /// One at a time, beside the patient steps. It keeps a compiler busy.
     Compiling,
     /// Beside a compiler, because it depends on no short timeout.
@@ -185,12 +185,12 @@ struct Run<'r> {
 
 impl Run<'_> {
     fn all(&self, steps: Vec<&Step>) -> Vec<StepResult> {
-        let (mut results, mut spare) = (Vec::new(), Vec::new());
+        let (mut results, mut linted) = (Vec::new(), Vec::new());
         let ready = std::thread::scope(|scope| {
-            scope.spawn(|| spare = self.in_lanes(&steps, Turn::Spare, 1));
+            scope.spawn(|| linted = self.in_lanes(&steps, Turn::Linting, 1));
             self.while_compiling(steps.clone(), &mut results)
         });
-        results.extend(spare);
+        results.extend(linted);
         results.extend(self.in_lanes(&ready, Turn::Busy, 1));
         results.extend(self.in_lanes(&ready, Turn::Usual, LANES));
         results.extend(self.in_lanes(&ready, Turn::Timed, 1));
@@ -210,7 +210,7 @@ impl Run<'_> {
         steps.retain(|step| {
             let outcome = self.perform_all(step, step.builds, None);
             let is_ready = matches!(outcome, Outcome::Passed);
-            if !is_ready && ![Turn::First, Turn::Spare].contains(&step.turn) {
+            if !is_ready && ![Turn::First, Turn::Linting].contains(&step.turn) {
                 results.push((step.name, outcome, Duration::ZERO));
             }
             is_ready

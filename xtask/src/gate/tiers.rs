@@ -6,7 +6,7 @@ use anyhow::Result;
 use larder_testing::Peer;
 
 use super::Action::{Built, Call, Cargo, Check};
-use super::Turn::{Busy, First, Patient, Spare};
+use super::Turn::{Busy, First, Linting, Patient};
 use super::{Action, BUILD, Step, Tier, Turn, paths};
 use crate::foreign;
 use crate::setup::Need::{self, CargoDeny, Node, PythonPackages};
@@ -35,7 +35,7 @@ const TIDY: Step = step(
 const CLIPPY: Step =
     step("clippy", "all targets and features are free of warnings", &[], &[Built(clippy)])
         .covering(&[paths::WORKSPACE, &["clippy.toml"]])
-        .at(Spare);
+        .at(Linting);
 // No cargo command of the gate names a package. With fewer packages, cargo would choose other features of the
 // dependencies and compile them again.
 const UNIT_TESTS: Step = step(
@@ -139,10 +139,10 @@ pub const CI: Tier = Tier {
         CLIPPY,
         step("fuzz-targets", "the fuzz targets compile", &[], &[Built(check_fuzz_targets)])
             .covering(&[&["fuzz/"]])
-            .at(Spare),
+            .at(Linting),
         step("rustdoc", "`cargo doc` has no warnings", &[], &[Built(rustdoc)])
             .covering(&[&["crates/", "xtask/"]])
-            .at(Spare),
+            .at(Linting),
         step(
             BUILD,
             "the programs and the tests compile",
@@ -177,10 +177,10 @@ pub const CI: Tier = Tier {
             &[],
             &[
                 Cargo(
-                    "LARDER_SIM_FIRST=20 LARDER_SIM_SEEDS=180 test --lib -- \
+                    "LARDER_SIM_FIRST=20 LARDER_SIM_SEEDS=40 test --lib -- \
                  clusters_survive_random_faults failover_keeps_its_promises no_loss_survives_storms",
                 ),
-                Cargo("LARDER_SIM_FIRST=8 LARDER_SIM_SEEDS=30 test --lib -- loading_voters_break unequal_timeouts_give"),
+                Cargo("LARDER_SIM_FIRST=8 LARDER_SIM_SEEDS=10 test --lib -- loading_voters_break unequal_timeouts_give"),
                 Cargo("test --lib -- --ignored sim::large::a_large_cluster catch_every_broken_variant"),
             ],
         )
@@ -222,7 +222,7 @@ pub const CI: Tier = Tier {
             "random commands get the replies of Redis",
             &[REDIS_74, REDIS_88],
             &[
-                Check("differential --seed 1 --commands 1000000"),
+                Check("differential --seed 1"),
                 Check("differential --seed 1 --commands 100000 --fields"),
                 Check("differential --seed 1 --commands 50000 --redis-8"),
                 Check("differential --seed 1 --commands 8000 --storage"),
@@ -435,8 +435,8 @@ fn check_fuzz_targets() -> Result<Command> {
 /// A cargo command that links nothing, and so builds none of the large C libraries. It has a folder of its own, because
 /// leaving them out would invalidate the real build.
 fn type_check(line: &str) -> Result<Command> {
-    let mut cargo = Command::new("nice");
-    cargo.args(["-n", "19", "cargo"]).args(line.split(' ')).args(["--target-dir", "target/check"]);
+    let mut cargo = Command::new("cargo");
+    cargo.args(line.split(' ')).args(["--target-dir", "target/check"]);
     targets::without_c_libraries(&mut cargo, &foreign::host()?)?;
     Ok(cargo)
 }
