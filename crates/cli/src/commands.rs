@@ -8,8 +8,8 @@ use clap::{CommandFactory, Parser};
 
 use crate::{address, complain};
 use crate::{
-    check, cli, cluster, discard_aof, finish, geo, import, init, keys, manual, memcached, proxy,
-    reset_password, tls_init, top, up, why,
+    check, cli, cluster, discard_aof, finish, follow, geo, import, init, keys, manual, memcached,
+    proxy, reset_password, tls_init, top, up, why,
 };
 
 const HELP: &str = "{usage-heading} {usage}\n\n{about-with-newline}\n{all-args}{after-help}";
@@ -32,6 +32,8 @@ enum Command {
     Cluster(cluster::Arguments),
     /// Carry the connections of this machine's applications to a cluster
     Proxy(Box<proxy::Arguments>),
+    /// Invalidate cached values from PostgreSQL's commit log
+    Follow(Box<follow::Arguments>),
     /// Run a cache that takes memcached's flags and speaks its protocols
     Memcached(Box<memcached::Arguments>),
     /// Join servers or clusters into active-active regions, and watch their links
@@ -80,7 +82,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     let tree = tree();
     let subcommand = tree.find_subcommand(name)?;
     if let Some(first) = rest.first_mut().filter(|first| *first == "help")
-        && matches!(name, "up" | "down" | "init" | "proxy" | "top" | "keys" | "tls-init")
+        && matches!(name, "up" | "down" | "init" | "proxy" | "follow" | "top" | "keys" | "tls-init")
     {
         *first = "--help".into();
     }
@@ -131,6 +133,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
         Command::Memcached(arguments) => memcached::run(*arguments, args.get(1..)?),
         Command::Init(arguments) => finish(init::run(&arguments)),
         Command::Proxy(arguments) => finish(proxy::run(&arguments)),
+        Command::Follow(arguments) => finish(follow::run(&arguments)),
         Command::Geo(arguments) => geo::run(&arguments),
         Command::Cli(arguments) => cli::run(&arguments),
         Command::Cluster(arguments) => cluster::run(&arguments),

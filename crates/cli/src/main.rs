@@ -12,6 +12,7 @@ mod container;
 mod discard_aof;
 mod display;
 mod endpoint;
+mod follow;
 mod geo;
 mod hints;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]

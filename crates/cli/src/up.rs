@@ -8,6 +8,7 @@ mod choice;
 mod contents;
 mod extra_ports;
 mod folder;
+mod following;
 mod layout;
 mod login;
 mod members;
@@ -47,6 +48,7 @@ pub use record::Running;
 
 use crate::display::plural;
 use crate::endpoint::DEFAULT_PORT;
+use crate::follow::embedded::Embedded;
 use crate::profile::Profile;
 use crate::tls_init;
 
@@ -67,11 +69,12 @@ pub fn run(mut wanted: Arguments, for_nodes: Vec<String>) -> Result<(), String> 
         return regions::run(wanted, count, &watch_signals()?);
     }
     let mut options = Options::new(wanted)?;
+    let follower = wanted.follow.as_deref().map(Embedded::prepare).transpose()?;
     let ended = watch_signals()?;
     let layout = prepare(wanted, &mut options)?;
     let claim = Claim::take(&wanted.folder, &ended)?;
     let mut nodes = Vec::new();
-    let served = serve(&mut nodes, &layout, wanted, &options, &claim, &ended);
+    let served = serve(&mut nodes, &layout, wanted, &options, follower, &claim, &ended);
     let stopped = process::stop_all(&mut nodes, &claim);
     process::remove_configs(&nodes);
     claim.release(served.and(stopped))
@@ -147,6 +150,7 @@ fn serve(
     layout: &Layout,
     wanted: &Arguments,
     options: &Options,
+    follower: Option<Embedded>,
     claim: &Claim,
     ended: &AtomicBool,
 ) -> Result<(), String> {
@@ -163,6 +167,7 @@ fn serve(
         say(&memory::describe(nodes.iter()));
         let entry = first_member(nodes);
         let (_proxy, about_proxy) = proxy::start(nodes, options);
+        let _follower = follower.map(|it| following::start(it, nodes, options)).transpose()?;
         let extra = describe_ports(layout, options, entry, &about_proxy);
         let place = if wanted.detach { "" } else { " in another terminal" };
         let stop = background::how_to_stop(&wanted.folder, wanted.detach);

@@ -6,6 +6,7 @@
 pub mod body;
 pub mod changed;
 pub mod contents;
+mod followed;
 mod many;
 mod options;
 pub mod selection;
@@ -18,9 +19,13 @@ use larder_base::time::Millis;
 use larder_protocol::reply::Reply;
 use larder_store::key_history::Cause;
 use larder_store::keyspace::tags::Load;
-use larder_store::keyspace::tags::names::{self, TAGGED_ABSENT, TAGGED_VALUE};
+use larder_store::keyspace::tags::names::{
+    self, FOLLOWED_ABSENT, FOLLOWED_VALUE, Stamp, TAGGED_ABSENT, TAGGED_VALUE,
+};
 use larder_store::{Deadline, Keyspace, Kind, Text};
 
+use self::followed::Entry;
+pub use self::followed::Place;
 use self::options::{Details, GetOptions, SetOptions, Token};
 use self::selection::BAD_TAGS;
 use crate::args::Args;
@@ -162,6 +167,9 @@ const IN_CHUNKS: CommandError = CommandError::text(
 const UNREADABLE: CommandError = CommandError::text(
     "ERR the entry is damaged, too large or in an unknown format: delete it to have it loaded again",
 );
+const NEEDS_TOKEN: CommandError = CommandError::text(
+    "ERR tags that begin with pg/ need the TOKEN of CACHE.GET, which shows when the load began",
+);
 
 fn count(counter: &mut u32) {
     *counter = counter.saturating_add(1);
@@ -252,7 +260,7 @@ struct Form {
 #[inline]
 fn begin_answer<'o>(
     reply: &mut Reply<'o>,
-    (head, body): (Head, &[u8]),
+    Entry { head, body, confirmed, .. }: Entry<'_>,
     now: u64,
     form: Form,
     write_value: impl FnOnce(&mut Reply<'o>, &[u8]),
@@ -279,7 +287,9 @@ fn begin_answer<'o>(
         false => b"$5\r\nstale\r\n",
     });
     if form.details.is_some() {
-        reply.array(3 + usize::from(form.with_tags));
+        reply.array(
+            3 + usize::from(form.with_tags) + usize::from(form.with_tags && confirmed.is_some()),
+        );
         reply.integer(head.fresh_until.saturating_sub(now).min(NEVER).cast_signed());
         reply.bulk(if stays_packed { b"lz4" } else { b"plain" });
     }
@@ -291,6 +301,9 @@ fn begin_answer<'o>(
     if form.with_tags {
         reply.array(names::of_body(tags).count());
         names::of_body(tags).for_each(|name| reply.bulk(name));
+        if let Some(confirmed) = confirmed {
+            reply.integer(now.saturating_sub(confirmed).cast_signed());
+        }
     }
     Ok(())
 }
@@ -309,21 +322,22 @@ pub fn answer_hit<'o>(
     reply: &mut Reply<'o>,
     args: Args<'_>,
     text: Text<'_>,
+    place: Place<'_>,
     now: Millis,
     write_value: impl FnOnce(&mut Reply<'o>, &[u8]),
 ) -> bool {
     let now = unsigned(now);
     let Ok((head, body)) = parts(text) else { return false };
     let left = head.fresh_until.saturating_sub(now);
+    let entry = Entry::checked(head, body, || place);
     let is_answered = left > head.fresh_until.saturating_sub(head.stored) / 4
-        && head.is_servable(now) == Ok(true)
+        && now < entry.head.fresh_until
+        && entry.head.is_servable(now) == Ok(true)
         && GetOptions::parse(args, now).is_ok_and(|options| {
             let GetOptions { details, with_tags, is_forced, is_part, .. } = options;
             // No decompressed value is within a limit of 0.
             let form = Form { has_lease: false, is_bare: false, details, with_tags, limit: 0 };
-            !is_forced
-                && !is_part
-                && begin_answer(reply, (head, body), now, form, write_value).is_ok()
+            !is_forced && !is_part && begin_answer(reply, entry, now, form, write_value).is_ok()
         });
     if is_answered {
         reply.null();
@@ -352,12 +366,15 @@ fn read(
     if options.is_part {
         keyspace.tags().nesting().note_part(ctx.keys.db());
     }
+    let (db, slot) = (ctx.keys.db(), ctx.keys.locate(key).slot);
     let text = ctx.keys.read_string(key)?;
     let entry = match text.map(|text| (text, parts(text))) {
         Some((text, Err(_))) if options.is_part => return Ok(answer_plain(&mut ctx.reply, text)),
         found => found.map(|(_, entry)| entry).transpose()?,
     };
-    let head = entry.map(|(head, _)| head);
+    let entry =
+        entry.map(|(head, body)| Entry::checked(head, body, || Place { keyspace, db, slot }));
+    let head = entry.map(|it| it.head);
     let form = Form {
         has_lease: false,
         is_bare: false,
@@ -366,7 +383,7 @@ fn read(
         limit: ctx.settings.text_max,
     };
     if let Some(share_ms) = options.share_ms
-        && let Some(entry @ (head, _)) = entry
+        && let Some(entry @ Entry { head, .. }) = entry
         && head.is_leased(now)
         && ctx.write_refusal.is_none()
     {
@@ -386,10 +403,10 @@ fn read(
         }
     }
     match (entry, &ctx.write_refusal) {
-        (Some(entry @ (head, _)), refusal) if head.is_servable(now)? => {
+        (Some(entry @ Entry { head, .. }), refusal) if head.is_servable(now)? => {
             let is_served = only_reads
                 || refusal.is_some()
-                || !(options.is_forced || head.wants_refresh(now, ctx.rng));
+                || !(options.is_forced || entry.refresh_head(now).wants_refresh(now, ctx.rng));
             // Parsing an array for each hit would double what a batch costs its client.
             let is_bare = is_served
                 && options.is_batch
@@ -418,7 +435,7 @@ fn read(
             return Err(refusal);
         }
         // A forced refresh ends another load, but not the reservation of a writer.
-        (Some((head, _)), None)
+        (Some(Entry { head, .. }), None)
             if head.is_leased(now) && !(options.is_forced && head.lease_age(now).1) =>
         {
             // The caller asks again, and only its last answer is a hit or a miss.
@@ -539,10 +556,15 @@ fn put(
 ) -> Result<Outcome, CommandError> {
     let now = unsigned(ctx.keys.now());
     let has_tags = !options.tags.is_empty();
-    let names = match has_tags {
+    let mut names = match has_tags {
         true => names::encode(options.tags).ok_or(BAD_TAGS)?,
         false => Vec::new(),
     };
+    let is_followed = names::any_followed(options.tags);
+    if is_followed {
+        // The names are looked up before the load is judged, so a change of them in between refuses the load.
+        names.splice(..0, stamp(ctx, key, options)?.to_bytes());
+    }
     let old = head_at(ctx, key)?;
     if let Some(token) = options.token.filter(|it| it.is_reservation())
         && !write_through::admit(ctx, key, old, token, options.version)
@@ -553,6 +575,8 @@ fn put(
         return Ok(refuse_value(ctx));
     }
     let (kind, value) = match options.absent {
+        true if is_followed => (FOLLOWED_ABSENT, &b""[..]),
+        false if is_followed => (FOLLOWED_VALUE, value),
         true => (if has_tags { TAGGED_ABSENT } else { ABSENT }, &b""[..]),
         false => (if has_tags { TAGGED_VALUE } else { VALUE }, value),
     };
@@ -590,6 +614,14 @@ fn put(
     store(ctx, key, &head.with_names_and_value(&names, value), Deadline::At(moment(head.until)));
     ctx.reply.integer(1);
     Ok(Outcome::Done)
+}
+
+/// What a followed entry records about its load.
+fn stamp(ctx: &Context<'_>, key: &[u8], options: &SetOptions<'_>) -> Result<Stamp, CommandError> {
+    let (token, now) = (options.token.ok_or(NEEDS_TOKEN)?, unsigned(ctx.keys.now()));
+    let loaded = now.saturating_sub(u64::from(token.age_ms(now)) + options.age_ms.unwrap_or(0));
+    let (sources, slot) = (ctx.keys.keyspace().tags().sources(), ctx.keys.locate(key).slot);
+    Ok(Stamp { loaded, source_id: sources.extender(ctx.keys.db(), slot, options.tags) })
 }
 
 /// Checks a load against the recent invalidations. Returns the time at which its value must end, or `None` if it is refused.

@@ -7,6 +7,7 @@ use larder_base::number;
 use larder_base::time::Millis;
 use larder_persist::rdb::{self, DumpError, NoteOptions, ProducerUpdate, Version};
 use larder_store::eviction::bits;
+use larder_store::keyspace::tags::names;
 use larder_store::settings::EvictionBits;
 use larder_store::value::stream::Stream;
 use larder_store::{Deadline, EventClass, Hash, Note, Payload, Readable, Settings, ValueRef};
@@ -195,7 +196,7 @@ fn restore(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
     }
     let read =
         rdb::restore_noted(args.at(3), &ctx.settings.thresholds, !ctx.settings.skip_checksums);
-    let (value, note) = read.map_err(|error| {
+    let (mut value, note) = read.map_err(|error| {
         // The place is for the operator, whom the server tells; the client gets Redis's words.
         match error {
             DumpError::Footer => {
@@ -206,6 +207,11 @@ fn restore(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
             }
         }
     })?;
+    if let larder_store::Value::Text(text) = &mut value
+        && names::is_followed(text)
+    {
+        names::detach(std::sync::Arc::make_mut(text).as_mut_slice());
+    }
     let now = ctx.keys.now();
     let when = match ttl {
         0 => None,

@@ -317,6 +317,8 @@ pub enum Forwarding {
     Search(SearchForm),
     /// The entry node has the selected keys deleted in every slot.
     Invalidate,
+    /// The entry node has the marks of every slot moved.
+    Mark,
     /// The key's owner runs it, and may leave an invalidation in every slot to the entry node.
     Changed,
     /// It confirms the connection's earlier writes, so it fails if their primary has been replaced.

@@ -356,6 +356,8 @@ config! {
     sentinel_names: String = "sentinel-names",
     /// Look-ups on the Sentinel port need no login.
     sentinel_anonymous: bool = "sentinel-anonymous",
+    /// Milliseconds for which a followed entry stays fresh without its follower.
+    cache_follow_bound: u64 = "cache-follow-bound",
     /// Milliseconds that a forwarded request waits for an owner; 0 = twice the node timeout.
     forward_timeout: u64 = "forward-timeout",
     /// A node that loses its slots drains its forwarding port.

@@ -15,6 +15,7 @@ import { misses } from "./panels/misses.js";
 import { noLoss } from "./panels/no_loss.js";
 import { prefixes } from "./panels/prefixes.js";
 import { proxies } from "./panels/proxies.js";
+import { following } from "./panels/following.js";
 import { regions } from "./panels/regions.js";
 import { kept } from "./panels/kept.js";
 import { sizing } from "./panels/sizing.js";
@@ -34,7 +35,7 @@ import { holdWhilePointedAt, keepingFocus } from "./steady.js";
 /** @type {Panel[]} */
 const PANELS = [
   verdict, zones, timeline, charts, clients, hotKeys, heavyKeys, bigKeys, memory, prefixes, misses, slowCommands,
-  noLoss, proxies, regions, storage, users, slots, kept, sizing, metrics, browser,
+  noLoss, proxies, regions, following, storage, users, slots, kept, sizing, metrics, browser,
 ];
 
 const INTERVAL_MS = 2000;

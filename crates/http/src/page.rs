@@ -36,6 +36,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "panels/no_loss.js": SCRIPT,
     "panels/prefixes.js": SCRIPT,
     "panels/proxies.js": SCRIPT,
+    "panels/following.js": SCRIPT,
     "panels/regions.js": SCRIPT,
     "panels/sizing.js": SCRIPT,
     "panels/slots.js": SCRIPT,

@@ -39,6 +39,8 @@ pub struct Copier<'a> {
     /// The first pieces of the present key, and about the memory that they take.
     gathered: Option<Piece>,
     gathered_bytes: usize,
+    /// The pieces are those of a followed entry.
+    skips_pieces: bool,
     /// The present key, once it is too large for that.
     stage: Option<Stage>,
     merge: Option<Merge>,
@@ -58,6 +60,7 @@ impl<'a> Copier<'a> {
             takes_any_payload: target.shards.iter().all(|shard| reads_all(&shard.info)),
             gathered: None,
             gathered_bytes: 0,
+            skips_pieces: false,
             stage: None,
             merge: job.merges.then(Merge::default),
         }
@@ -164,7 +167,7 @@ impl<'a> Copier<'a> {
 
     /// Once the fence has closed, the staging key is left to `drop`.
     fn discard_pieces(&mut self) -> Result<()> {
-        (self.gathered, self.gathered_bytes) = (None, 0);
+        (self.gathered, self.gathered_bytes, self.skips_pieces) = (None, 0, false);
         if let Some(stage) = &self.stage
             && self.writer.call(stage.db, &[b"UNLINK", &stage.name])?.is_some()
         {
@@ -200,6 +203,7 @@ impl Drop for Copier<'_> {
 impl Sink for Copier<'_> {
     fn whole(&mut self, key: KeyRef<'_>, value: Whole<'_>, deadline: Option<Millis>) -> Result<()> {
         self.discard_pieces()?;
+        let value = if value.is_followed() { Whole::Absent } else { value };
         if let Some(merge) = self.merge.as_mut().filter(|_| !matches!(value, Whole::Absent)) {
             // A snapshot holds expired keys, and writing one deletes the target's key of that name.
             if deadline.is_some_and(|deadline| deadline <= side::now()) {
@@ -231,6 +235,10 @@ impl Sink for Copier<'_> {
     }
 
     fn piece(&mut self, key: KeyRef<'_>, piece: Piece) -> Result<()> {
+        self.skips_pieces |= self.gathered_bytes == 0 && piece.begins_followed();
+        if self.skips_pieces {
+            return self.pass_over();
+        }
         let (elements, bytes) = piece.size();
         self.gathered_bytes += bytes + elements * size_of::<Vec<u8>>();
         let is_gathered =

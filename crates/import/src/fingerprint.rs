@@ -76,6 +76,8 @@ pub struct Fingerprints {
     current: Fingerprint,
     position: u64,
     string: Option<XxHash3_128>,
+    /// The key is a followed entry, and so counts as absent.
+    is_followed: bool,
 }
 
 fn pair(name: &[u8], value: &[u8]) -> u128 {
@@ -100,6 +102,7 @@ impl Fingerprints {
             current: Fingerprint::default(),
             position: 0,
             string: None,
+            is_followed: false,
         }
     }
 
@@ -145,6 +148,7 @@ impl Sink for Fingerprints {
         self.begin(key)?;
         match value {
             Whole::Absent => {}
+            _ if value.is_followed() => self.is_followed = true,
             Whole::String(bytes, note) => {
                 self.add("string", [XxHash3_128::oneshot(bytes)].into_iter());
                 self.current.flags = note.map_or(0, |note| note.flags);
@@ -165,11 +169,14 @@ impl Sink for Fingerprints {
 
     fn begin(&mut self, _: KeyRef<'_>) -> Result<()> {
         (self.current, self.position, self.string) = (Fingerprint::default(), 0, None);
+        self.is_followed = false;
         Ok(())
     }
 
     fn piece(&mut self, _: KeyRef<'_>, piece: Piece) -> Result<()> {
+        self.is_followed |= self.string.is_none() && piece.begins_followed();
         match piece {
+            _ if self.is_followed => {}
             Piece::Note(note) => self.current.flags = note.flags,
             Piece::StreamState(state) => {
                 self.add_groups(&state);
@@ -221,6 +228,7 @@ impl Sink for Fingerprints {
         if let Some(string) = self.string.take() {
             self.add("string", [string.finish_128()].into_iter());
         }
+        let deadline = deadline.filter(|_| !self.is_followed);
         self.by_name.insert(key.name.to_vec(), Fingerprint { deadline, ..self.current });
         Ok(())
     }

@@ -1,6 +1,8 @@
 //! The forms in which a value goes from a reader to its user: whole, or as a sequence of pieces. It must never do I/O.
 
 use larder_base::Millis;
+use larder_persist::rdb;
+use larder_store::keyspace::tags::names;
 use larder_store::value::stream::StreamId;
 use larder_store::{
     End, Hash, List, Note, Set, SortedSet, Stream, Text, Thresholds, Typed, Value, ValueRef,
@@ -30,6 +32,29 @@ pub enum Whole<'a> {
     String(&'a [u8], Option<Note>),
     /// As DUMP gives it.
     Payload(&'a [u8]),
+}
+
+impl Whole<'_> {
+    /// Whether it is a followed cache entry. Such an entry counts as absent, because its copy would miss invalidations.
+    pub fn is_followed(self) -> bool {
+        /// Even a compressed string has its first bytes within so many of its payload.
+        const START_BYTES: usize = 24;
+        match self {
+            Whole::Absent => false,
+            Whole::String(bytes, _) => names::is_followed(bytes),
+            Whole::Payload(payload) => {
+                payload.windows(3).take(START_BYTES).any(names::is_followed)
+                    && matches!(rdb::restore_noted(payload, &Thresholds::default(), true), Ok((Value::Text(text), _)) if names::is_followed(&text))
+            }
+        }
+    }
+}
+
+impl Piece {
+    /// Whether it begins a followed cache entry, provided that it is the first piece.
+    pub fn begins_followed(&self) -> bool {
+        matches!(self, Piece::Bytes(bytes) if names::is_followed(bytes))
+    }
 }
 
 /// A part of a value.

@@ -230,6 +230,7 @@ impl Server {
             (self.node.engine.settings.eviction_bits, crate::system::clock::now());
         self.node.engine.keyspace.change_eviction_bits(old_bits, settings.eviction_bits, now);
         self.node.engine.settings.set(&settings);
+        self.node.engine.keyspace.tags().sources().set_bound_ms(config.cache_follow_bound);
         // What is to go, the primary says, if there is one.
         let evicts = !(config.replica_ignore_maxmemory && self.replication.is_replica());
         let maxmemory = if evicts { config.maxmemory } else { 0 };

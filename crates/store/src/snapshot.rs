@@ -371,6 +371,8 @@ pub struct Snapshot {
     unwalked: Arc<Unwalked>,
     /// The settings and the marks of a region at the cut, for the writer to save with the data.
     pub region_state: Option<[Vec<u8>; 2]>,
+    /// The marks of followed sources at the cut, if there are any.
+    pub marks: Option<Vec<u8>>,
     /// `rdb-key-save-delay` at the cut. The writer's thread may start after the option has changed again.
     pub key_delay: i64,
     /// Where the walk is in the middle of a slot: physical database, slot, bucket.
@@ -432,6 +434,7 @@ impl Snapshot {
             lane,
             unwalked,
             region_state: None,
+            marks: None,
             key_delay: 0,
             in_slot: None,
             current: None,

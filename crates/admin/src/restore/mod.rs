@@ -300,7 +300,7 @@ fn warnings_about_ttls(source: &Source) -> Vec<String> {
     let mut warnings = Vec::new();
     if source.expired > 0 {
         warnings.push(format!(
-            "Left out because their TTL has passed: {}.",
+            "Left out because their TTL has passed, or because they are followed entries: {}.",
             counted(source.expired, "key")
         ));
     }

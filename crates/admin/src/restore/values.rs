@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use larder_base::{Millis, number};
 use larder_persist::rdb::{self, Entry, NoteOptions};
+use larder_store::keyspace::tags::names;
 use larder_store::{Payload, Text, Value, ValueRef};
 
 use crate::eviction_rules::{Key, ValueKind};
@@ -63,8 +64,10 @@ impl Size {
     }
 }
 
+/// A followed entry counts as expired too, because nothing has confirmed it since the backup.
 pub(super) fn has_expired(entry: &Entry, now: Millis) -> bool {
     entry.deadline.is_some_and(|deadline| deadline <= now)
+        || matches!(entry.value.as_ref(), ValueRef::Text(text) if names::is_followed(text))
 }
 
 pub(super) fn has_field_ttl(value: &Value) -> bool {

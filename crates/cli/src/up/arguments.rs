@@ -50,6 +50,9 @@ pub struct Arguments {
     /// Keep these databases whole on one shard, for job queues and other programs that need that
     #[arg(long, value_name = "N,...", value_delimiter = ',')]
     pub unsharded_databases: Vec<u8>,
+    /// Also run larder follow for this PostgreSQL database; with --regions, run one yourself for each region
+    #[arg(long, value_name = "URL", conflicts_with = "regions")]
+    pub follow: Option<String>,
     /// Leave a node down after it has exited
     #[arg(long)]
     pub no_restart: bool,

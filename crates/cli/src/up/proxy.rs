@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use larder_admin::Address;
+use larder_net::TlsFiles;
 use larder_server::node::certificates;
 use larder_server::system::log;
 
@@ -33,22 +35,30 @@ fn launch(
     nodes: &[Process],
     options: &Options,
 ) -> Result<(Loops, &'static str), String> {
-    let tls = match options.network.ports(0)?.plain {
-        0 => {
-            let config = options.node_config(super::first_member(nodes), "zone")?;
-            certificates::files(&config, config.dir.as_ref())?
-        }
-        _ => None,
-    };
+    let tls = tls_files(nodes, options)?;
     let scheme = if tls.is_some() { "rediss" } else { "redis" };
     let folder = options.folder.join("proxy");
     let file = folder.join("log").display().to_string();
     std::fs::create_dir_all(&folder)
         .and_then(|()| log::open(&file))
         .map_err(|error| format!("Can't write {file}: {error}."))?;
-    let members = nodes.iter().filter(|node| !node.is_removed && !node.has_lost_files);
-    let seeds = members.map(|node| node.address.into()).collect();
+    let seeds = members(nodes);
     let login = options.login.clone();
     let loops = Embedded { address, seeds, tls, folder }.start(move || login.current())?;
     Ok((loops, scheme))
+}
+
+/// The certificates with which to reach the nodes, if they take only TLS.
+pub fn tls_files(nodes: &[Process], options: &Options) -> Result<Option<TlsFiles>, String> {
+    if options.network.ports(0)?.plain != 0 {
+        return Ok(None);
+    }
+    let config = options.node_config(super::first_member(nodes), "zone")?;
+    certificates::files(&config, config.dir.as_ref())
+}
+
+/// The addresses of the nodes that belong to the cluster.
+pub fn members(nodes: &[Process]) -> Vec<Address> {
+    let members = nodes.iter().filter(|node| !node.is_removed && !node.has_lost_files);
+    members.map(|node| node.address.into()).collect()
 }

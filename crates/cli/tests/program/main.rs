@@ -60,6 +60,7 @@ mod long_requests;
 mod long_work;
 mod manual;
 mod many_cores;
+mod marks;
 mod memcached;
 mod memcached_copies;
 mod memcached_deployed;

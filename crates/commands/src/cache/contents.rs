@@ -1,6 +1,8 @@
 //! What a cache entry holds, for people who look at it. Any client can write such a string, so nothing in it is trusted.
 
-use larder_store::keyspace::tags::names::{self, TAGGED_ABSENT, TAGGED_VALUE};
+use larder_store::keyspace::tags::names::{
+    self, FOLLOWED_ABSENT, FOLLOWED_VALUE, TAGGED_ABSENT, TAGGED_VALUE,
+};
 
 use super::body;
 use crate::cache_entry::{ABSENT, CHUNKED, HEAD, Head, LOADING, TOMBSTONE, VALUE};
@@ -31,16 +33,17 @@ impl Contents {
     pub fn of(entry: &[u8], limit: usize) -> Option<Contents> {
         let head = Head::read(entry)?;
         let absence = match head.kind {
-            VALUE | TAGGED_VALUE => None,
-            ABSENT | TAGGED_ABSENT => Some("It records that there is no value."),
+            VALUE | TAGGED_VALUE | FOLLOWED_VALUE => None,
+            ABSENT | TAGGED_ABSENT | FOLLOWED_ABSENT => Some("It records that there is no value."),
             LOADING => Some("Its value is being loaded."),
             TOMBSTONE => Some("It was invalidated."),
             CHUNKED => Some("Its value is stored in chunks under other keys."),
             _ => return None,
         };
-        let rest = entry.get(HEAD + usize::from(head.tags) * STAMP_BYTES..);
+        let start = if names::is_followed(entry) { HEAD + names::STAMP } else { HEAD };
+        let rest = entry.get(start + usize::from(head.tags) * STAMP_BYTES..);
         let (tags, packed) = match rest {
-            Some(rest) if matches!(head.kind, TAGGED_VALUE | TAGGED_ABSENT) => {
+            Some(rest) if matches!(head.kind, TAGGED_VALUE..=FOLLOWED_ABSENT) => {
                 (names::of_body(rest).map(Vec::from).collect(), names::skip(rest))
             }
             _ => (Vec::new(), rest),

@@ -151,7 +151,15 @@ fn what_the_server_cannot_check_is_never_served() {
         let (mut out, entry) = (Vec::new(), head.with_body(b"v"));
         let mut reply = Reply::new(&mut out, harness.version);
         let args = Args::new(&[b"CACHE.GET", b"k"]);
-        assert!(!answer_hit(&mut reply, args, Text::Bytes(&entry), harness.now, Reply::bulk));
+        let place = Place { keyspace: &harness.keyspace, db: larder_store::DbIndex(0), slot: 0 };
+        assert!(!answer_hit(
+            &mut reply,
+            args,
+            Text::Bytes(&entry),
+            place,
+            harness.now,
+            Reply::bulk
+        ));
         assert_eq!(out, b"");
     }
 }

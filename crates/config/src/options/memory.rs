@@ -8,6 +8,12 @@ const LAZY: &str =
     "large values are freed in the background anyway, unless thousands already wait for that";
 
 pub(super) static ROWS: &[Row] = &[
+    Row::new(
+        "cache-follow-bound",
+        Kind::Integer(100, 3_600_000),
+        "10000",
+        "Milliseconds for which an entry with a pg/ tag stays fresh after its load, or after `larder follow` last confirmed it. No such entry is served for longer after the commit that outdates it.",
+    ),
     Row::new("cache-tags", Kind::Bool, "yes", "Indexes the tags of cache entries for CACHE.INVALIDATE TAGS.")
         .harmless("tags are always on"),
     Row::new(

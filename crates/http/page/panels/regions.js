@@ -36,6 +36,6 @@ export const regions = {
  * @param {string} text
  * @returns {Record<string, string>}
  */
-function parse(text) {
+export function parse(text) {
   return Object.fromEntries(text.split(/,(?=[a-z_]+=)/).map((pair) => pair.split(/=(.*)/, 2)));
 }

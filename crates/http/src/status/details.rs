@@ -18,6 +18,7 @@ pub const QUESTIONS: [&[&str]; 3] = [
         "INFO",
         "commandstats",
         "eviction",
+        "following",
         "keyspace",
         "regions",
         "storage",

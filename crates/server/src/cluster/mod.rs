@@ -33,6 +33,7 @@ pub mod host;
 pub mod in_flight;
 pub mod judge;
 pub mod link;
+mod mark_moves;
 pub mod migrate;
 pub mod moves;
 mod next_table;

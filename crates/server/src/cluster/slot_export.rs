@@ -29,7 +29,7 @@ use super::peer::{Peer, PeerError};
 use super::slot_jobs::{SlotJob, Stage};
 use super::slot_stream::{Garbled, Requests, Selection, Unfit};
 use super::slot_words::word;
-use super::{databases, shard_functions, slots};
+use super::{databases, mark_moves, shard_functions, slots};
 use crate::durability::cut::{Cut, cut};
 use crate::durability::journal::{OutOfReach, Reader};
 use crate::durability::{aof_base, rdb_file};
@@ -374,6 +374,7 @@ impl<'s> Export<'s> {
                             server.node(),
                             &job.about.slots,
                         ))?;
+                        self.send(&mark_moves::message(&**server, &job.about.slots, job.target))?;
                         self.send(&word("PAUSED"))?;
                     }
                     if server.engine().keyspace.unsharded() != self.unsharded {

@@ -267,6 +267,10 @@ impl<'s> Import<'s> {
     /// The next step of both sides.
     fn step(&mut self, args: Args<'_>) -> Result<(), End> {
         let next = match self.job.stage() {
+            Stage::WaitingForPaused if args.is(2, "ACK") => {
+                super::mark_moves::import(&**self.server, args, &self.job.about.slots);
+                return Ok(());
+            }
             _ if args.is(2, "ACK") && self.job.stage() != Stage::WaitingForAck => return Ok(()),
             Stage::WaitingForAck if args.is(2, "ACK") => (Stage::ReceivingSnapshot, "ACK"),
             Stage::ReceivingSnapshot if args.is(2, "USAGE") => return self.take_usage(args),

@@ -82,6 +82,8 @@ fn delete_while(
     gone: &SlotSet,
     may_go: impl Fn(&RoutingTable, Slot) -> bool,
 ) {
+    let table = server.cluster().table();
+    super::mark_moves::forget(server, &gone.iter().filter(|slot| !table.is_own(*slot)).collect());
     for slot in gone.iter() {
         if server.engine().regions.is_on() {
             let _applier_state = server.node().applier_state.lock();

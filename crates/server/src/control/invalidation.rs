@@ -4,6 +4,8 @@
 //! a count in eight bytes. All these commands are writes, so their replies also wait for the deletions of an overlapping invalidation.
 
 mod changed;
+pub mod mark;
+mod mark_result;
 mod rights;
 mod sweep;
 
@@ -21,6 +23,7 @@ use larder_forward::gather::{Answer, Step};
 use larder_store::key_history::MASS_KEYS_MIN;
 
 pub use self::changed::PASSES;
+pub use self::mark_result::MarkResult;
 use self::sweep::Sweep;
 use super::all_slots;
 use crate::client::view::ClientView;
@@ -76,6 +79,30 @@ pub const COMMANDS: &[ControlCommand] = &[
             ..DELETES.with(Rules::LOCAL.and(Special::Auxiliary).stands_for(&["unlink"]))
         },
         part,
+    ),
+    ControlCommand::new(
+        Command {
+            name: "cache.mark",
+            arity: -3,
+            since: "0.9.0",
+            summary: "Invalidates the tags of a database's commits on all shards, and records how far its follower has come.",
+            usage: "source <REPORT | FORGET | HISTORY id OLDEST position FROM position TO position AT unix-time-milliseconds <KNOWN count [name ...] | SAME digest> TAGS count [tag ...]>",
+            ..DELETES.with(
+                Rules::at(Route::EverySlot).forwarding(Forwarding::Mark).stands_for(&["unlink"]),
+            )
+        },
+        mark::mark,
+    ),
+    ControlCommand::new(
+        Command {
+            name: "cache._mark",
+            arity: -5,
+            since: "0.9.0",
+            summary: "Internal: runs another node's CACHE.MARK on some slots.",
+            usage: "step slots source word [word ...]",
+            ..DELETES.with(Rules::LOCAL.and(Special::Auxiliary).stands_for(&["unlink"]))
+        },
+        mark::part,
     ),
 ];
 

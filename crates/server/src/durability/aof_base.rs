@@ -46,6 +46,9 @@ pub fn write(
     if let Some([settings, marks]) = &snapshot.region_state {
         sink.write_all(&super::region_state::record([settings, marks]))?;
     }
+    if let Some(marks) = &snapshot.marks {
+        sink.write_all(&super::marks::record_of(marks))?;
+    }
     super::definitions::write_commands(server, sink)?;
     loop {
         let more = snapshot.step(&server.engine().keyspace, step, &mut |item| base.put(&item));

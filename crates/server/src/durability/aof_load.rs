@@ -262,6 +262,7 @@ fn first(
         let again = server.node().exclusively(|_| server.engine().keyspace.begin_snapshot());
         let Ok(mut snapshot) = again else { return Err("too many snapshots at once".to_owned()) };
         snapshot.region_state = region_state::of(server.node());
+        snapshot.marks = super::marks::note(server.node());
         written = attempt(&mut snapshot);
         rdb_file::finish(server.engine(), snapshot);
     }

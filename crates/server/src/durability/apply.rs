@@ -35,7 +35,7 @@ pub use self::batch::Requests;
 pub use self::crew::Crew;
 pub use self::stream::{Progress, Source};
 use super::host::DurabilityHost;
-use super::{databases, region_state};
+use super::{databases, marks, region_state};
 use crate::durability::save;
 use crate::execution::{Caller, Execution, Origin};
 use crate::node::Node;
@@ -264,6 +264,10 @@ impl<'s> Applier<'s> {
             (_, Some(queue)) => {
                 queue.raw.extend_from_slice(raw);
                 queue.requests.push((self.db, request::owned(args)));
+            }
+            (Replay::Heartbeat, None) if let Some(updates) = marks::in_heartbeat(args) => {
+                marks::replay(self.server.node(), updates);
+                self.record(raw);
             }
             (Replay::Heartbeat, None) => {
                 self.record_stream_only(raw);

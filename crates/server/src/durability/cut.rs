@@ -64,5 +64,6 @@ pub fn whole(server: &Node) -> Result<Snapshot, Busy> {
 /// Adds what the writer must take from the moment of the cut, besides the data.
 fn note_state(server: &Node, snapshot: &mut Snapshot) {
     snapshot.region_state = region_state::of(server);
+    snapshot.marks = super::marks::note(server);
     snapshot.key_delay = server.config().rdb_key_save_delay;
 }

@@ -75,6 +75,7 @@ fn share_of(server: &dyn DurabilityHost, db: DbIndex) -> usize {
 /// Empties all databases. Returns how many keys there were.
 pub fn flush_all(server: &dyn DurabilityHost, now: Millis, at_once: bool) -> u64 {
     region_state::flush(server.node(), at_once);
+    super::marks::sources(server.node()).clear(|_| true);
     let numbers =
         (0..server.engine().keyspace.databases()).filter_map(|number| u8::try_from(number).ok());
     let keys = numbers.map(|number| flush(server, DbIndex(number), now, at_once)).sum();

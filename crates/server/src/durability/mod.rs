@@ -21,6 +21,7 @@ pub mod host;
 pub mod incomplete;
 pub mod last_backup;
 pub mod leftovers;
+pub mod marks;
 mod pace;
 pub mod point;
 mod predecessor;

@@ -165,6 +165,9 @@ fn write_keys(
     for (name, note) in region_state::NOTES.iter().zip(snapshot.region_state.iter().flatten()) {
         writer.aux(name.as_bytes(), note)?;
     }
+    if let Some(marks) = &snapshot.marks {
+        writer.aux(super::marks::NOTE.as_bytes(), marks)?;
+    }
     write_notes(server, &mut writer, only, notes)?;
     let (mut encoder, mut sent) = (Encoder::new(writer, is_wanted, sum), Instant::now());
     let (mut pace, mut has_field_deadlines) = (Pace::of(snapshot.key_delay), false);

@@ -1,4 +1,4 @@
-//! Plans a CACHE.INVALIDATE or CACHE.CHANGED that needs other shards. `control::invalidation` answers the parts.
+//! Plans a CACHE.INVALIDATE, CACHE.CHANGED or CACHE.MARK that needs other shards. `control::invalidation` answers the parts.
 
 use larder_commands::cache::changed::Change;
 use larder_commands::cache::selection::Selection;
@@ -13,7 +13,9 @@ use larder_protocol::Value;
 
 use super::Turn;
 use crate::client::connection::Client;
-use crate::control::invalidation::{CHECK, INQUIRE, PART, PASSES, SPARE, UNNESTED, admit};
+use crate::control::invalidation::{
+    CHECK, INQUIRE, MarkResult, PART, PASSES, SPARE, UNNESTED, admit, mark,
+};
 
 /// The plan for a request.
 ///
@@ -44,6 +46,24 @@ pub fn plan(
     let checks_first = matches!(selection, Selection::Pattern(_))
         || turn.server.held_settings().unsupported_member().is_some();
     Ok(if checks_first { gather(&[CHECK], Ending::Then(Box::new(deletion))) } else { deletion })
+}
+
+/// The plan for CACHE.MARK.
+///
+/// # Errors
+/// The client's reply.
+pub fn plan_mark(
+    turn: Turn<'_>,
+    planner: &Planner<'_>,
+    client: &mut Client,
+    args: Args<'_>,
+) -> Result<Plan, CommandError> {
+    client.session.running.unfinished = None;
+    mark::admit(turn.server, client.view(), args.from(1), turn.now)?;
+    let words = args.from(1).iter().map(|word| word.to_vec()).collect();
+    let (ending, shards) =
+        (Ending::Reply(Box::new(MarkResult::combine)), (planner.topology, planner.is_unsharded));
+    Ok(Plan::gather(mark::PART, Needs::Invalidation, words, ending, shards))
 }
 
 /// The plan for CACHE.CHANGED. The key's owner says whether the other shards are needed.

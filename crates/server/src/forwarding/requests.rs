@@ -184,6 +184,7 @@ impl Forwarder {
                 Ok(Some(planner.message(&request(), receivers)))
             }
             Forwarding::Invalidate => invalidation::plan(turn, &planner, client, args).map(Some),
+            Forwarding::Mark => invalidation::plan_mark(turn, &planner, client, args).map(Some),
             Forwarding::Changed => {
                 invalidation::plan_change(&planner, client, &request()).map(Some)
             }

@@ -33,13 +33,13 @@ pub const CACHING: &[Metric] = &[
     Metric::counter(
         "cache_invalidations",
         Number,
-        "CACHE.INVALIDATE calls that ran on this node's keys. Each call counts on every primary.",
+        "CACHE.INVALIDATE and CACHE.MARK calls that ran on this node's keys. Each call counts on every primary.",
         |s| Count(s.stats.cache_invalidations),
     ),
     Metric::counter(
         "cache_invalidated_keys",
         Number,
-        "Keys that CACHE.INVALIDATE deleted on this node.",
+        "Keys that CACHE.INVALIDATE and CACHE.MARK deleted on this node.",
         |s| Count(s.stats.cache_invalidated_keys),
     ),
     Metric::gauge(

@@ -8,6 +8,7 @@ mod caching;
 pub mod collect;
 mod definitions;
 mod exposure;
+mod following;
 mod forwarding;
 pub mod info;
 mod key_sample;

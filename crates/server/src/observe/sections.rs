@@ -3,9 +3,9 @@
 use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
-    applications, caching, definitions, exposure, forwarding, lists, long_requests, memcached,
-    memory, metrics, miss_causes, modules, no_loss, persistence, regions, replication, search,
-    settings, shards, sizing, storage, turns, unevictable, upkeep, users, working_memory,
+    applications, caching, definitions, exposure, following, forwarding, lists, long_requests,
+    memcached, memory, metrics, miss_causes, modules, no_loss, persistence, regions, replication,
+    search, settings, shards, sizing, storage, turns, unevictable, upkeep, users, working_memory,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -80,6 +80,7 @@ pub const SECTIONS: &[Section] = &[
             &metrics::STATS,
             &miss_causes::MISS_CAUSES,
             &caching::CACHING,
+            &following::LAPSED,
             &forwarding::FORWARDING,
             &memcached::MEMCACHED,
         ],
@@ -106,6 +107,7 @@ pub const SECTIONS: &[Section] = &[
         Shown::WithAll,
         &[&lists::EVICTIONS, &sizing::ESTIMATES, &shards::WARMING, &shards::RATES],
     ),
+    section("Following", Shown::WithAll, &[&following::SOURCES]),
     section("Proxies", Shown::WithAll, &[&applications::PROXIES]),
     section("Definitions", Shown::WithAll, &[&definitions::DEFINITIONS]),
     section("Debug", Shown::Alone, &[&turns::DEBUG]),

@@ -276,7 +276,8 @@ fn read_hit(
             }
             _ => reply.bulk(value),
         };
-        !is_shared && cache::answer_hit(reply, args, text, now, write_value)
+        let place = cache::Place { keyspace: &engine.keyspace, db, slot: at.slot };
+        !is_shared && cache::answer_hit(reply, args, text, place, now, write_value)
     };
     reads.get(at, args.at(1), see) == Some(true)
 }

@@ -8,15 +8,18 @@ mod index;
 mod log;
 pub mod names;
 mod nesting;
+mod sources;
 
 use larder_base::time::Millis;
 use larder_base::{KeyHasher, Slot, SlotSet};
+use larder_marks::tags::{implied_by, is_followed};
 use parking_lot::RwLock;
 
 use self::index::Index;
 pub use self::index::{GROUP_SLOTS, Position};
 use self::log::Log;
 pub use self::nesting::Nesting;
+pub use self::sources::{Loss, Plan, SOURCES_MAX, Source, Sources};
 use crate::keyspace::subscribers::{BulkChange, Filter, KeyChange, Subscriber};
 use crate::keyspace::{DbIndex, Keyspace, Located};
 use crate::{Readable, Text};
@@ -27,6 +30,7 @@ pub struct Tags {
     log: RwLock<Log>,
     index: Index,
     nesting: Nesting,
+    sources: Sources,
 }
 
 /// A load that has ended, as far as invalidations concern it.
@@ -57,7 +61,14 @@ pub struct Invalidated {
 
 impl Tags {
     pub(crate) fn new(hasher: KeyHasher) -> Tags {
-        Tags { hasher, log: RwLock::default(), index: Index::new(), nesting: Nesting::new() }
+        let (nesting, sources) = (Nesting::new(), Sources::new());
+        Tags { hasher, log: RwLock::default(), index: Index::new(), nesting, sources }
+    }
+
+    /// The marks of the followed sources.
+    #[inline]
+    pub fn sources(&self) -> &Sources {
+        &self.sources
     }
 
     /// Whether values may have been built from this node's keys.
@@ -88,7 +99,7 @@ impl Tags {
 
     /// Whether a loaded value may be stored. If so, the caller must store it before it unlocks the key's slot.
     pub fn admit(&self, db: DbIndex, at: Located, load: Load<'_>) -> Option<Admitted> {
-        let mut hashes = self.hashes(load.tags.iter().copied());
+        let mut hashes = self.entry_hashes(load.tags.iter().copied());
         let own = load.key.map(|key| self.hasher.hash(names::of_key(key)));
         // The stream reports the key only when its slot is unlocked, and an invalidation may have searched the index by then.
         // So the key is entered here, under the same hold of the log as the check.
@@ -105,6 +116,14 @@ impl Tags {
         if !is_current || !is_recent {
             return None;
         }
+        // A follower invalidates only what is visible, so its tags need no hold-off.
+        let last = match last.is_some() && names::any_followed(load.tags) {
+            true => {
+                let others = load.tags.iter().filter(|tag| !is_followed(tag));
+                log.last(db, others.map(|tag| self.hasher.hash(tag)).chain(own))
+            }
+            false => last,
+        };
         if !hashes.is_empty() {
             // The old tags stay until the write is in the journal, so that an invalidation of them waits for it.
             self.index.with_tags(db, at, |old| hashes.extend_from_slice(old));
@@ -173,10 +192,15 @@ impl Tags {
         self.index.find(tags.db, slot, &tags.hashes, from, max)
     }
 
-    /// Whether a key, whose slot the caller has locked, has one of the tags.
-    pub fn has_any(&self, tags: &Invalidated, at: Located) -> bool {
+    /// The hash of one of the tags that a key has, whose slot the caller has locked.
+    pub fn matching(&self, tags: &Invalidated, at: Located) -> Option<u64> {
         let is_wanted = |tag: &u64| tags.hashes.binary_search(tag).is_ok();
-        self.index.with_tags(tags.db, at, |own| own.iter().any(is_wanted))
+        self.index.with_tags(tags.db, at, |own| own.iter().copied().find(is_wanted))
+    }
+
+    /// The hashes of an entry's tags, and of those that they imply.
+    fn entry_hashes<'n>(&self, names: impl Iterator<Item = &'n [u8]>) -> Vec<u64> {
+        self.hashes(names.flat_map(|name| std::iter::once(name).chain(implied_by(name))))
     }
 
     fn hashes<'n>(&self, names: impl Iterator<Item = &'n [u8]>) -> Vec<u64> {
@@ -185,7 +209,7 @@ impl Tags {
 
     fn update(&self, db: DbIndex, key: &[u8], record: Option<Readable<'_>>) {
         let hashes = match record.and_then(Readable::text_value) {
-            Some(Text::Bytes(entry)) => self.hashes(names::of_entry(entry)),
+            Some(Text::Bytes(entry)) => self.entry_hashes(names::of_entry(entry)),
             _ => Vec::new(),
         };
         let at = Located { slot: Slot::of_key(key).get(), hash: self.hasher.hash(key) };
@@ -216,6 +240,7 @@ impl Subscriber for Tags {
                 // The log names databases by number, and the leases have changed theirs.
                 self.refuse_all_loads();
                 self.doubt_nesting();
+                self.sources.clear(|db| db == one || db == other);
             }
             BulkChange::Filled(visit) => visit(&mut |db, it| self.update(db, it.key(), Some(it))),
             BulkChange::Hidden(_) => {}

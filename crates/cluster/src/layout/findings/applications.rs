@@ -17,6 +17,18 @@ pub(super) const KINDS: &[Kind] = &[
         }),
     },
     Kind {
+        name: "follower_lapsed",
+        verdict: Verdict::AtRisk,
+        meaning: "No follower has confirmed a database within `cache-follow-bound`. Its entries stay correct, but live only that long, so the database gets more loads.",
+        cure: "Start `larder follow`, or read its log. If you follow that database no longer, send `CACHE.MARK SOURCE FORGET`.",
+        find: Find::SharedField("followers_lapsed", |nodes, sources| {
+            format!(
+                "On {nodes}, no follower confirms {}, so those entries live only for cache-follow-bound. Start larder follow, or read its log. CACHE.MARK SOURCE FORGET ends following for good.",
+                sources.escape_debug()
+            )
+        }),
+    },
+    Kind {
         name: "stranded_proxy",
         verdict: Verdict::AtRisk,
         meaning: "A proxy cannot open a new connection, so its applications are cut off when the open ones end.",

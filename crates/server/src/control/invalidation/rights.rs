@@ -18,6 +18,36 @@ pub(super) fn check(
     selection: Selection<'_>,
     now: Millis,
 ) -> Result<(), CommandError> {
+    check_as(b"cache.invalidate", server, client, words, selection, now)
+}
+
+/// Whether the client may read an entry. A refusal is not logged, because the client has not named the key.
+pub(super) fn may_read(server: &Server, client: ClientView<'_>, name: &[u8]) -> bool {
+    let login = &client.session.login;
+    let Some(user) = login.user.as_ref().filter(|_| login.is_limited) else { return true };
+    let Some(entry) = server.node.engine.registry.find_recorded(b"cache.mark") else {
+        unreachable!("a recorded command cannot be renamed away")
+    };
+    let call = larder_acl::Call {
+        command: CommandId(entry.number(Args::new(&[b"cache.mark"]))),
+        is_free: false,
+        argument: None,
+        keys: &[KeyUse { name, reads: true, writes: false }],
+        channels: &[],
+        databases: Databases::These(&[u32::from(client.session.db.0)]),
+    };
+    user.judge(&call).is_ok()
+}
+
+/// The same as [`check`] for the command with this name.
+pub(super) fn check_as(
+    name: &[u8],
+    server: &Server,
+    client: ClientView<'_>,
+    words: &[&[u8]],
+    selection: Selection<'_>,
+    now: Millis,
+) -> Result<(), CommandError> {
     let login = &client.session.login;
     let Some(user) = login.user.as_ref().filter(|_| login.is_limited) else { return Ok(()) };
     let check_command = |name: &[u8], words: &[&[u8]]| {
@@ -31,7 +61,7 @@ pub(super) fn check(
     };
     let databases = [u32::from(client.session.db.0)];
     // A part has passed the gate without this right.
-    let command = check_command(b"cache.invalidate", words)?;
+    let command = check_command(name, words)?;
     let call = || larder_acl::Call {
         command,
         is_free: false,

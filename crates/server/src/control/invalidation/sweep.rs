@@ -1,6 +1,8 @@
 //! Deletes the selected keys of some slots, in turns. It holds one slot at a time and reads no value. The deletions are ordinary
 //! UNLINKs, so replicas, the AOF, tracking and waiting clients need to know nothing of it.
 
+use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use larder_base::{Rng, Slot, SlotSet, glob, number};
@@ -11,7 +13,8 @@ use larder_protocol::{Reply, Version};
 use larder_store::key_history::{MASS_KEYS_MIN, Reason, Signature};
 use larder_store::keyspace::Located;
 use larder_store::keyspace::tags::{GROUP_SLOTS, Invalidated, Position};
-use larder_store::{ExpiryMode, RecordRef, View};
+use larder_store::{ExpiryMode, Keyspace, RecordRef, View};
+use parking_lot::Mutex;
 
 use crate::client::author::identity;
 use crate::client::flow::Wait;
@@ -37,10 +40,30 @@ pub(super) struct Sweep {
     search: Search,
     /// A key that stays although it has one of the tags.
     spared: Option<Vec<u8>>,
+    tally: Option<Arc<Tally>>,
     deleted: i64,
     began: Instant,
     /// It has used up a whole turn.
     is_long: bool,
+}
+
+/// For the hash of each tag, the number of keys that a sweep has deleted, and the first of them.
+#[derive(Default)]
+pub(super) struct Tally(Mutex<HashMap<u64, (u64, Vec<u8>)>>);
+
+impl Tally {
+    /// Those of the tags that have deleted keys.
+    pub(super) fn of<'t>(
+        &self,
+        keyspace: &Keyspace,
+        tags: &[&'t [u8]],
+    ) -> Vec<(&'t [u8], u64, Vec<u8>)> {
+        let mut counts = self.0.lock();
+        let take = |tag: &&'t [u8]| {
+            counts.remove(&keyspace.hasher().hash(tag)).map(|(count, key)| (*tag, count, key))
+        };
+        tags.iter().filter_map(take).collect()
+    }
 }
 
 enum Search {
@@ -83,12 +106,27 @@ impl Sweep {
             },
         };
         let began = Instant::now();
-        Sweep { slots, next: 0, search, spared: None, deleted: 0, began, is_long: false }
+        Sweep {
+            slots,
+            next: 0,
+            search,
+            spared: None,
+            tally: None,
+            deleted: 0,
+            began,
+            is_long: false,
+        }
     }
 
     /// The same sweep of tags without one key. An entry may have its own name as a tag.
     pub(super) fn sparing(self, key: Option<&[u8]>) -> Sweep {
         Sweep { spared: key.map(<[u8]>::to_vec), ..self }
+    }
+
+    /// The same sweep of tags, and the counts that it will keep.
+    pub(super) fn counting(self) -> (Sweep, Arc<Tally>) {
+        let tally = Arc::<Tally>::default();
+        (Sweep { tally: Some(Arc::clone(&tally)), ..self }, tally)
     }
 
     /// Gives up the slots that are no longer served. `None` if none is left.
@@ -171,13 +209,22 @@ impl Sweep {
                         return Ok(());
                     }
                     self.deleted += unlink(call, last, Purpose::Sweep(self.deleted), |view| {
-                        let tagged = found.drain(start..).filter(|at| index.has_any(tags, *at));
-                        let keys = tagged.filter_map(|at| view.key_at(at).map(<[u8]>::to_vec));
+                        // A key is found once for each of its tags.
+                        let mut places = found.split_off(start);
+                        places.dedup();
+                        let keys = places.into_iter().filter_map(|at| {
+                            let (tag, key) = (index.matching(tags, at)?, view.key_at(at)?.to_vec());
+                            if let Some(tally) = &self.tally {
+                                tally.0.lock().entry(tag).or_insert_with(|| (0, key.clone())).0 +=
+                                    1;
+                            }
+                            Some(key)
+                        });
                         keys.filter(|key| self.spared.as_ref() != Some(key)).collect()
                     })?;
                 } else if let Some(from) = *position {
                     (*found, *position) = index.find(tags, slot.get(), from, STEP_KEYS);
-                    found.sort_unstable_by_key(|at| at.slot);
+                    found.sort_unstable_by_key(|at| (at.slot, at.hash));
                 } else {
                     self.next += GROUP_SLOTS;
                     *position = Some(Position::default());

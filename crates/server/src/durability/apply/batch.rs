@@ -344,6 +344,8 @@ impl Applier<'_> {
             }
             (Replay::Begin, _) if !is_in_transaction => {}
             (Replay::Commit | Replay::Heartbeat, _) if is_in_transaction => {}
+            // It may bring marks, which must follow the deletions before them.
+            (Replay::Heartbeat, _) if count > 1 => return None,
             (Replay::Heartbeat, _) => request.role = Role::Link(Applied::Ping),
             (Replay::Select, _) => {
                 request.db = self.index(batch.ranges(request).get(1)?.of(input))?

@@ -89,6 +89,11 @@ impl Loaded {
         region_state::NOTES.map(|name| self.note(name))
     }
 
+    /// Takes over the marks of the followed sources, once all keys are in place.
+    pub fn load_marks(&self, node: &Node) {
+        crate::durability::marks::load(node, self.note(crate::durability::marks::NOTE));
+    }
+
     fn is_of_region(&self) -> bool {
         matches!(self.region_notes(), [Some(_), _])
     }
@@ -191,6 +196,7 @@ impl Load<'_> {
         }
         if self.is_served() {
             region_state::load(server.node(), loaded.region_notes())?;
+            loaded.load_marks(server.node());
             loaded.definitions.keys_loaded(server);
         }
         Ok(loaded)

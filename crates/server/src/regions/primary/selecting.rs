@@ -73,7 +73,10 @@ fn delete_tagged(
             (found, position) = index.find(&tags, group.get(), from, FOUND_MAX);
             for at in found.into_iter().filter(|at| slots.get(at.slot)) {
                 let view = engine.keyspace.view_slots(&engine.settings, db, &[at.slot], now());
-                let key = view.key_at(at).filter(|_| index.has_any(&tags, at)).map(<[u8]>::to_vec);
+                let key = view
+                    .key_at(at)
+                    .filter(|_| index.matching(&tags, at).is_some())
+                    .map(<[u8]>::to_vec);
                 drop(view);
                 count += 1;
                 key.map_or(Ok(()), |key| data.delete_cached(db, &key, count > MASS_KEYS_MIN))?;

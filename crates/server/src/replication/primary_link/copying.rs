@@ -341,6 +341,7 @@ impl<'s> Call<'s, '_> {
                         server.replication().replicas.close_all();
                         databases::replace(server, beside, now(), at_once);
                         loaded.definitions.keys_loaded(server);
+                        loaded.load_marks(server.node());
                         region_state::load(server.node(), loaded.region_notes())
                             .map_err(End::Snapshot)?;
                     }

@@ -7,8 +7,56 @@ pub const HEAD: usize = 56;
 pub const TAGGED_VALUE: u8 = 5;
 /// The kind of an entry with tags that records that there is no value.
 pub const TAGGED_ABSENT: u8 = 6;
+/// The kind of an entry with a value and a followed tag. A [`Stamp`] precedes its tags.
+pub const FOLLOWED_VALUE: u8 = 7;
+/// The same without a value.
+pub const FOLLOWED_ABSENT: u8 = 8;
+/// The bytes of a [`Stamp`].
+pub const STAMP: usize = 16;
 /// The most tags of one entry, and of one invalidation.
 pub const TAGS_MAX: usize = 1024;
+
+/// What a followed entry records about its load.
+#[derive(Clone, Copy)]
+pub struct Stamp {
+    /// The time of its data.
+    pub loaded: u64,
+    /// The source whose marks extend it, or 0.
+    pub source_id: u64,
+}
+
+impl Stamp {
+    /// Reads the start of a body.
+    #[inline]
+    pub fn read(bytes: &[u8; STAMP]) -> Stamp {
+        let word = |bytes: Option<&[u8; 8]>| bytes.copied().map_or(0, u64::from_be_bytes);
+        Stamp { loaded: word(bytes.first_chunk()), source_id: word(bytes.last_chunk()) }
+    }
+
+    /// The start of a body.
+    pub fn to_bytes(self) -> [u8; STAMP] {
+        (u128::from(self.loaded) << 64 | u128::from(self.source_id)).to_be_bytes()
+    }
+}
+
+/// Whether a follower invalidates one of these tags.
+pub fn any_followed(tags: &[&[u8]]) -> bool {
+    tags.iter().any(|tag| larder_marks::tags::is_followed(tag))
+}
+
+/// Whether a string begins like a followed entry.
+pub fn is_followed(text: &[u8]) -> bool {
+    matches!(text, [b'L', 1, FOLLOWED_VALUE | FOLLOWED_ABSENT, ..])
+}
+
+/// Makes sure that no mark extends a followed entry. A copy needs that, because it has missed invalidations on its way.
+pub fn detach(entry: &mut [u8]) {
+    if is_followed(entry)
+        && let Some(stamp) = entry.get_mut(HEAD..).and_then(<[u8]>::first_chunk_mut)
+    {
+        *stamp = Stamp { source_id: 0, ..Stamp::read(stamp) }.to_bytes();
+    }
+}
 
 /// The tag of the values that were built from a key.
 pub fn of_key(key: &[u8]) -> &[u8] {
@@ -18,7 +66,7 @@ pub fn of_key(key: &[u8]) -> &[u8] {
 /// Whether a string begins like an entry with tags.
 #[inline(always)]
 pub(crate) fn is_tagged(text: &[u8]) -> bool {
-    matches!(text, [b'L', 1, TAGGED_VALUE | TAGGED_ABSENT, ..])
+    matches!(text, [b'L', 1, TAGGED_VALUE..=FOLLOWED_ABSENT, ..])
 }
 
 /// The start of a body with these tags. `None` if they are too many, or one is empty or too long.
@@ -41,7 +89,8 @@ pub fn skip(body: &[u8]) -> Option<&[u8]> {
 
 /// The tags of a string, as far as they are readable. A string that is not an entry with tags has none.
 pub fn of_entry(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    of_body(text.get(HEAD..).filter(|_| is_tagged(text)).unwrap_or_default())
+    let start = if is_followed(text) { HEAD + STAMP } else { HEAD };
+    of_body(text.get(start..).filter(|_| is_tagged(text)).unwrap_or_default())
 }
 
 /// The tags at the start of a body, as far as they are readable.

@@ -65,6 +65,8 @@ const LINES: &[(&str, Check, &str)] = &[
     ("cache.invalidate", Exact, "CACHE.INVALIDATE MATCH {none}*"),
     ("cache.invalidate", Answered, "CACHE.INVALIDATE TAGS none"),
     ("cache.changed", Exact, "CACHE.CHANGED $K0"),
+    ("cache.mark", Answered, "CACHE.MARK pg/none REPORT ; CACHE.MARK pg/none FORGET"),
+    ("cache._mark", Answered, "CACHE._MARK OWNED slots pg/none REPORT"),
     ("cache._part", Answered, "CACHE._PART OWNED slots CHECK"),
     ("ft.create", Answered, "FT.CREATE sweep PREFIX 1 sweep: SCHEMA g TAG ; FT.DROPINDEX sweep DD"),
     ("ft._createifnx", Answered, "FT._CREATEIFNX sweep PREFIX 1 sweep: SCHEMA g TAG ; FT._DROPINDEXIFX sweep"),
