@@ -181,6 +181,16 @@ backup:
 # A backup that fills a new cluster before applications can log in. An existing cluster is left as it is.
 restoreFrom: ""
 
+# Two pods of `larder follow`, which invalidate cached values from PostgreSQL's commit log.
+follow:
+  # postgres://USER@HOST:PORT/DATABASE, without a password. Empty: no follower.
+  url: ""
+  # A Secret with `database-password`, and with `password` and optionally `previous` for Larder's user larder-follow.
+  # It is mounted at /database, so with a further key ca.crt the URL can end in ?sslrootcert=/database/ca.crt.
+  existingSecret: ""
+  # Further arguments, such as --name=shop.
+  args: []
+
 # A ServiceMonitor and the alert rules, for the Prometheus operator.
 monitoring:
   enabled: false
@@ -193,7 +203,7 @@ networkPolicy:
   #   [{podSelector: {}}, {namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
   from: []
 
-# The pods of `larder cluster apply`, the watch, backups and `helm test`.
+# The pods of `larder cluster apply`, the watch, the followers, backups and `helm test`.
 tools:
   # Backups and restores hold a few copies of the largest key.
   resources:

@@ -290,6 +290,23 @@ groups:
           summary: "The writes of region {{ $labels.region }} take more than 10 seconds to reach {{ $labels.instance }}."
           description: "Check the network between the regions, and `larder geo status`."
 
+      - alert: LarderFollowerLapsed
+        expr: max by (job, source, db) (redis_followed_lapsed{job=~"larder.*"}) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "No follower confirms {{ $labels.source }} in {{ $labels.job }}."
+          description: "Its entries live only for cache-follow-bound, so the database gets more loads. Read the log of `larder follow`."
+
+      - alert: LarderFollowerResetting
+        expr: max by (job, source, db) (increase(redis_followed_resets_total{job=~"larder.*"}[15m])) > 3
+        labels:
+          severity: warning
+        annotations:
+          summary: "The entries of {{ $labels.source }} in {{ $labels.job }} are dropped again and again."
+          description: "A follower keeps restarting, or two with the same name follow different databases. Read their logs."
+
       - alert: LarderBackupOld
         # For daily backups. A node that has missed a backup reports an older one, or 0, so the newest time counts.
         expr: time() - max by (job) (redis_backup_last_time_seconds{job=~"larder.*"} > 0) > 26 * 3600

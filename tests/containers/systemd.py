@@ -81,7 +81,8 @@ def server_pid(machine: Machine) -> str:
 def single(site: Site) -> None:
     machine = new_machine(site, 9, "old")
     machine.run(f"{INSTALL} ./tools.deb; larder --version")
-    assert machine.run("getent passwd larder || find /etc /usr/lib/systemd -name 'larder*'") == "/usr/lib/systemd/system/larder-proxy.service"
+    files = machine.run("getent passwd larder || find /etc /usr/lib/systemd -name 'larder*'").split()
+    assert sorted(files) == [f"/usr/lib/systemd/system/larder-{it}.service" for it in ("follow", "proxy")]
     machine.run(f"{INSTALL} ./new.deb; larder cli ping; apt-get purge -y larder")
     print("  the tools come with only the proxy's unit, which is not enabled, and the whole package replaces them")
 

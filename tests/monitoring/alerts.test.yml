@@ -145,6 +145,31 @@ tests:
               summary: The link of a with region us is down.
               description: Writes and invalidations do not travel. `larder geo status` names the cause.
 
+  - name: a follower lapses, and another keeps resetting
+    interval: 1m
+    input_series:
+      - { series: 'redis_followed_lapsed{job="larder", instance="a", source="pg/shop", db="0"}', values: 0+0x4 1+0x5 }
+      - { series: 'redis_followed_resets_total{job="larder", instance="a", source="pg/shop", db="0"}', values: 1+0x4 2+1x5 }
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: LarderFollowerLapsed
+      - eval_time: 4m
+        alertname: LarderFollowerResetting
+      - eval_time: 9m
+        alertname: LarderFollowerLapsed
+        exp_alerts:
+          - exp_labels: { severity: warning, job: larder, source: pg/shop, db: "0" }
+            exp_annotations:
+              summary: No follower confirms pg/shop in larder.
+              description: Its entries live only for cache-follow-bound, so the database gets more loads. Read the log of `larder follow`.
+      - eval_time: 9m
+        alertname: LarderFollowerResetting
+        exp_alerts:
+          - exp_labels: { severity: warning, job: larder, source: pg/shop, db: "0" }
+            exp_annotations:
+              summary: The entries of pg/shop in larder are dropped again and again.
+              description: A follower keeps restarting, or two with the same name follow different databases. Read their logs.
+
   - name: the newest backup that any node knows of counts, and a cluster without backups raises no alert
     interval: 1m
     input_series:

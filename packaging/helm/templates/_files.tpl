@@ -118,6 +118,10 @@ does one that the rendering cannot see, because it may be an earlier one. */}}
 {{- with include "larder.proxySecret" . -}}
 {{- $_ := dict "rules" "on +client|proxy" "existingSecret" . | set $all "larder-proxy" -}}
 {{- end -}}
+{{- if (.Values.follow).url -}}
+{{- $rules := "on ~pg/* +cache.mark +time +rpush +pexpire +select +cluster|slots" -}}
+{{- $_ := dict "rules" $rules "existingSecret" .Values.follow.existingSecret | set $all "larder-follow" -}}
+{{- end -}}
 {{ toYaml $all }}
 {{- end }}
 

@@ -56,7 +56,7 @@ spec:
         {{- end }}
       from:
         {{- include "larder.clients" . | nindent 8 }}
-        {{- range list "node" "apply" "backup" "test" "proxy" "haproxy" "watch" }}
+        {{- range list "node" "apply" "backup" "test" "proxy" "haproxy" "watch" "follow" }}
         - podSelector:
             matchLabels: {{- include "larder.labels" (list $ .) | nindent 14 }}
         {{- end }}

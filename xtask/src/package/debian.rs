@@ -68,8 +68,10 @@ impl Package {
             Command::new("gzip").arg("-9n").arg(staged.join("usr/share/man/man1/larder.1")),
         )?;
         configure(program, &staged, SAMPLE, &["dir /var/lib/larder"])?;
-        let unit = fs::read(root().join("packaging/larder-proxy.service"))?;
-        put(&staged, "usr/lib/systemd/system/larder-proxy.service", &unit, 0o644)?;
+        for name in ["larder-follow.service", "larder-proxy.service"] {
+            let unit = fs::read(root().join("packaging").join(name))?;
+            put(&staged, &format!("usr/lib/systemd/system/{name}"), &unit, 0o644)?;
+        }
         put_monitoring(&staged.join("usr/share/larder"))?;
         // The packages replace each other, so both can use the one folder that `larder --help` names.
         put_manual(&staged.join("usr/share/doc/larder"))?;
