@@ -2,6 +2,7 @@
 
 pub mod memcached;
 mod options;
+pub mod postgres;
 pub mod reference;
 pub mod servers;
 pub mod transport;

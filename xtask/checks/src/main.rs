@@ -50,6 +50,8 @@ enum Task {
     FieldTtl(check::field_ttl::Args),
     /// Every byte of a data file is flipped in turn.
     Flips(check::flips::Args),
+    /// `larder follow` keeps its bound through faults, on each PostgreSQL of $LARDER_POSTGRES.
+    Follow(check::follow::Args),
     /// The conformance scripts through the forwarding port of three shards.
     Forwarding(check::forwarding::Args),
     /// Programs that need one shard run in an unsharded database while the cluster grows, fails and shrinks.
@@ -149,6 +151,7 @@ fn main() -> Result<()> {
         Task::Faults(args) => check::faults::run(&args),
         Task::FieldTtl(args) => check::field_ttl::run(&args),
         Task::Flips(args) => check::flips::run(&args),
+        Task::Follow(args) => check::follow::run(&args),
         Task::Forwarding(args) => check::forwarding::run(&args),
         Task::Image(args) => check::packages::run_image(&args),
         Task::Import(args) => check::import::run(&args),

@@ -5,6 +5,7 @@ mod commands;
 mod compare;
 mod crowds;
 mod failover;
+mod follow;
 mod forward_cost;
 mod hit_ratio;
 mod json;
@@ -46,6 +47,8 @@ enum Task {
     Crowds(crowds::Args),
     /// How long a cluster of six nodes takes no writes.
     Failover(failover::Args),
+    /// The delay, the rate and the memory of `larder follow`, and the cost of a followed hit.
+    Follow(follow::Args),
     /// A forwarded GET beside nutcracker, and a local key beside the usual port.
     ForwardCost(forward_cost::Args),
     /// The eviction policies on real traces.
@@ -104,6 +107,7 @@ fn main() -> Result<()> {
         Task::Cores(args) => compare::cores::run(&args),
         Task::Crowds(args) => crowds::run(&args),
         Task::Failover(args) => failover::run(&args),
+        Task::Follow(args) => follow::run(&args),
         Task::ForwardCost(args) => forward_cost::run(&args),
         Task::HitRatio(args) => hit_ratio::run(&args),
         Task::Instructions(args) => compare::instructions::run(&args),

@@ -346,6 +346,12 @@ pub const LONG: Tier = Tier {
             ],
         ).covering(&[paths::LIBRARIES, paths::LIBRARY_TESTS, paths::CLIENTS, paths::PROGRAM_CODE_TESTS]),
         step(
+            "follow",
+            "no hit outlives the bound after a commit to PostgreSQL",
+            &[],
+            &[Check("follow"), Cargo("LARDER_SEEDS=3000 test --workspace --lib simulation::no_hit_is_outdated")],
+        ).covering(&[&["crates/follow/", "crates/marks/", "crates/cli/src/follow", "xtask/checks/src/check/follow", "xtask/checks/src/postgres.rs"]]),
+        step(
             "forwarded-clients",
             "real clients on the forwarding port",
             &[REDIS_70, PythonPackages, Node],

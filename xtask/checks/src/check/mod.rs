@@ -17,6 +17,7 @@ pub mod endure;
 pub mod faults;
 pub mod field_ttl;
 pub mod flips;
+pub mod follow;
 pub mod forwarding;
 pub mod import;
 pub mod import_services;
