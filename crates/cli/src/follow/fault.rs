@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 /// A lasting trouble is logged this often.
-const REMINDER: Duration = Duration::from_secs(60);
+pub const REMINDER: Duration = Duration::from_secs(60);
 
 /// A failure, with its cure if it has one.
 #[derive(Debug)]

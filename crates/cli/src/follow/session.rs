@@ -11,7 +11,7 @@ use postgres_protocol::escape::escape_identifier;
 
 use super::Subject;
 use super::cache::Cache;
-use super::fault::{Fault, Log};
+use super::fault::{Fault, Log, REMINDER};
 use super::postgres::{Frame, Postgres};
 
 const BEATS_PER_BOUND: u32 = 10;
@@ -47,6 +47,8 @@ struct Session<'s> {
     retry_at: Instant,
     look_pause: Duration,
     has_marked: bool,
+    /// When a failure to end a wait was last logged.
+    wake_failed: Option<Instant>,
 }
 
 /// Follows the database until that fails.
@@ -83,6 +85,7 @@ pub fn run(subject: &Subject, cache: &mut Cache, log: &mut Log) -> Result<Infall
         retry_at: now,
         look_pause: LOOK_PAUSE_MIN,
         has_marked: false,
+        wake_failed: None,
     };
     session.read_catalog()?;
     loop {
@@ -257,10 +260,10 @@ impl Session<'_> {
         let writers = self.follower.answer(outcome);
         if !writers.is_empty()
             && let Err(fault) = self.cache.wake(&writers)
+            && self.wake_failed.is_none_or(|it| it.elapsed() > REMINDER)
         {
-            self.log
-                .trouble(&Fault::passing(format!("A writer's wait will time out. {}", fault.text)));
-            return Ok(());
+            self.wake_failed = Some(Instant::now());
+            self.log.note(&format!("A writer's wait will time out. {}", fault.text));
         }
         if outcome.has_reset && self.has_marked {
             self.log.note("Some slots had no mark that the follower could go on from, so their entries are dropped");
