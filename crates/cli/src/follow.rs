@@ -51,6 +51,9 @@ pub struct Arguments {
     /// A file with the database's password, which is read for each connection
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
+    /// Keep trying if a login, a right or a setting is wrong at the start, as it does later
+    #[arg(long)]
+    keep_trying: bool,
     /// Print the SQL that prepares the database, and connect to nothing
     #[arg(long)]
     print_setup: bool,
@@ -107,10 +110,10 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
         signal_hook::flag::register_conditional_shutdown(signal, 0, always)
             .map_err(|it| it.to_string())?;
     }
-    Err(follow(&subject, &mut cache, &mut Log::default()).text)
+    Err(follow(&subject, &mut cache, &mut Log::new(arguments.keep_trying)).text)
 }
 
-/// Returns only if the first start needs an operator. A follower that has once worked keeps trying, whatever fails.
+/// Returns only if a fault is fatal. A follower that has once worked keeps trying, whatever fails.
 fn follow(subject: &Subject, cache: &mut Cache, log: &mut Log) -> Fault {
     loop {
         let Err(fault) = session::run(subject, cache, log);

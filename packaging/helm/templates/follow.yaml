@@ -38,6 +38,8 @@ spec:
             - {{ include "larder.host" . }}:7000
             - --password-file=/database/database-password
             - --user=larder-follow
+            # The job `apply` creates that user, and Helm may wait for this pod first.
+            - --keep-trying
             {{- include "larder.tlsArgs" . | nindent 12 }}
             {{- range $follow.args }}
             - {{ quote . }}

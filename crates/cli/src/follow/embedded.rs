@@ -37,20 +37,12 @@ impl Embedded {
     /// # Errors
     /// The system refuses the thread.
     pub fn start(self, nodes: Vec<Address>, login: LoginSource) -> Result<Running, String> {
-        let (Embedded(subject), mut log, begun) = (self, Log::default(), Instant::now());
+        let (Embedded(subject), mut log, begun) = (self, Log::new(true), Instant::now());
         let (signals, mut cache) =
             (Arc::clone(&log.signals), Cache::new(nodes, login, 0, &subject.source));
-        let follow = move || {
-            loop {
-                let fault = super::follow(&subject, &mut cache, &mut log);
-                log.trouble(&fault);
-                std::thread::sleep(fault.pause());
-            }
-        };
+        let follow = move || super::follow(&subject, &mut cache, &mut log);
         let thread = std::thread::Builder::new().name("follow".to_owned());
-        thread
-            .spawn::<_, ()>(follow)
-            .map_err(|error| format!("Can't start the follower: {error}"))?;
+        thread.spawn(follow).map_err(|error| format!("Can't start the follower: {error}"))?;
         while !signals.has_followed.load(Relaxed) && begun.elapsed() < START_TIME {
             std::thread::sleep(Duration::from_millis(20));
         }

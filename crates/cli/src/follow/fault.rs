@@ -45,14 +45,20 @@ pub struct Signals {
 }
 
 /// Writes lines to the standard error, and leaves out repeated troubles.
-#[derive(Default)]
 pub struct Log {
     pub signals: Arc<Signals>,
+    /// No fault is fatal.
+    keeps_trying: bool,
     /// The troubles since the last success, and when each was logged.
     troubles: Vec<(String, Instant)>,
 }
 
 impl Log {
+    /// The log of a follower that has not followed yet.
+    pub fn new(keeps_trying: bool) -> Log {
+        Log { signals: Arc::default(), keeps_trying, troubles: Vec::new() }
+    }
+
     /// Logs an event.
     pub fn note(&self, text: &str) {
         if self.signals.is_muted.load(Relaxed) {
@@ -77,7 +83,7 @@ impl Log {
 
     /// Whether a failure ends the follower.
     pub fn is_fatal(&self, fault: &Fault) -> bool {
-        fault.needs_operator && !self.signals.has_followed.load(Relaxed)
+        fault.needs_operator && !self.keeps_trying && !self.signals.has_followed.load(Relaxed)
     }
 
     /// Records that the marks have moved, and returns whether that ends a trouble.
