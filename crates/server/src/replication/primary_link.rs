@@ -238,6 +238,8 @@ struct Call<'s, 'a> {
     /// Of the stream, not yet repeated.
     input: Vec<u8>,
     parser: RequestParser,
+    /// The bytes that the last request of the input is known to lack.
+    awaited_bytes: usize,
     /// What has come waits for the end of a pause.
     held_back: bool,
     copying: Option<Copying>,
@@ -280,6 +282,7 @@ impl<'s, 'a> Call<'s, 'a> {
             crew: Crew::none(),
             input,
             parser,
+            awaited_bytes: 0,
             held_back,
             copying,
             snapshot_file: None,
@@ -497,6 +500,7 @@ impl<'s, 'a> Call<'s, 'a> {
                 }
                 let is_dense = wire.rhythm.is_dense(Instant::now()) && adds && !wire.is_awaited;
                 let at_most = if server.replication().batching.begin_wait(&wire.peer, is_dense) {
+                    wire.deferred.iter_mut().for_each(|ack| ack.begin_batch(batching::PERIOD));
                     batching::PERIOD
                 } else if wire.counts_synced && wire.link.awaits_disk() {
                     SYNC_LOOK
@@ -507,7 +511,8 @@ impl<'s, 'a> Call<'s, 'a> {
                 } else if wire.link.owes_acknowledgement() {
                     Duration::from_millis(ACK_GAP_MS.unsigned_abs())
                 } else {
-                    LOOK
+                    let until_ack = wire.link.until_acknowledgement(uptime_ms());
+                    server.node().calm.pause(LOOK).min(until_ack.max(LOOK))
                 };
                 // A busy link leaves the bus's lock alone, and one that is paused has more than its offset shows.
                 if self.silence() >= LOOK && !self.held_back {
