@@ -9,6 +9,7 @@ pub mod contents;
 mod many;
 mod options;
 pub mod selection;
+pub(crate) mod ticket;
 mod write_through;
 
 use std::borrow::Cow;
@@ -141,13 +142,14 @@ pub const COMMANDS: &[Command] = &[
         keys: ENTRY,
         since: "0.1.0",
         summary: "Caches a value, unless the lease under which it was loaded has ended.",
-        usage: "key value TTL milliseconds [TOKEN token] [VERSION number] [STALE milliseconds] [JITTER percent] [AGE milliseconds] [HOLDOFF milliseconds] [ABSENT] [LOCAL] [TAGS count tag [tag ...]]",
+        usage: "key value TTL milliseconds [TOKEN token] [TICKET ticket] [VERSION number] [STALE milliseconds] [JITTER percent] [AGE milliseconds] [HOLDOFF milliseconds] [ABSENT] [LOCAL] [TAGS count tag [tag ...]]",
         ..Command::data(
             Group::String,
             set,
             Rules::LEASE.invalidates(Invalidates::AfterWriteThrough).stands_for(&["set"]),
         )
     },
+    ticket::TICKET,
 ];
 
 const NOT_AN_ENTRY: CommandError = CommandError::text(
@@ -237,13 +239,15 @@ impl Head {
 
 /// How a caller gets a servable entry.
 #[derive(Clone, Copy)]
-struct Form {
+struct Form<'t> {
     /// The reply ends with the age and the ID of a lease.
     has_lease: bool,
     /// The reply is the value alone.
     is_bare: bool,
     details: Option<Details>,
     with_tags: bool,
+    /// A further tag for the value that is built from this one.
+    change: Option<&'t [u8]>,
     /// The most bytes that are decompressed.
     limit: usize,
 }
@@ -254,7 +258,7 @@ fn begin_answer<'o>(
     reply: &mut Reply<'o>,
     (head, body): (Head, &[u8]),
     now: u64,
-    form: Form,
+    form: Form<'_>,
     write_value: impl FnOnce(&mut Reply<'o>, &[u8]),
 ) -> Result<(), CommandError> {
     let (tags, body) = match head.kind {
@@ -289,16 +293,23 @@ fn begin_answer<'o>(
         write_value(reply, &value);
     }
     if form.with_tags {
-        reply.array(names::of_body(tags).count());
-        names::of_body(tags).for_each(|name| reply.bulk(name));
+        reply.array(names::of_body(tags).chain(form.change).count());
+        names::of_body(tags).chain(form.change).for_each(|name| reply.bulk(name));
     }
     Ok(())
 }
 
-fn begin_without_value(reply: &mut Reply<'_>, state: &[u8]) {
+fn begin_without_value(reply: &mut Reply<'_>, state: &[u8], change: Option<&[u8]>) {
     reply.array(3);
     reply.bulk(state);
-    reply.null();
+    write_no_value(reply, change);
+}
+
+/// A missing part may still have a tag for the outer value, which takes the place of the value.
+fn write_no_value(reply: &mut Reply<'_>, change: Option<&[u8]>) {
+    let Some(tag) = change else { return reply.null() };
+    reply.array(1);
+    reply.bulk(tag);
 }
 
 /// Answers a CACHE.GET if that changes nothing and needs no decompression. Otherwise it writes nothing and returns false.
@@ -320,7 +331,8 @@ pub fn answer_hit<'o>(
         && GetOptions::parse(args, now).is_ok_and(|options| {
             let GetOptions { details, with_tags, is_forced, is_part, .. } = options;
             // No decompressed value is within a limit of 0.
-            let form = Form { has_lease: false, is_bare: false, details, with_tags, limit: 0 };
+            let (change, limit) = (None, 0);
+            let form = Form { has_lease: false, is_bare: false, details, with_tags, change, limit };
             !is_forced
                 && !is_part
                 && begin_answer(reply, (head, body), now, form, write_value).is_ok()
@@ -349,9 +361,9 @@ fn read(
 ) -> Result<Outcome, CommandError> {
     let now = unsigned(ctx.keys.now());
     let (keyspace, only_reads) = (ctx.keys.keyspace(), options.lease_ms == 0);
-    if options.is_part {
-        keyspace.tags().nesting().note_part(ctx.keys.db());
-    }
+    let read_part = || keyspace.tags().read_part(ctx.keys.db(), key, ctx.keys.now());
+    let change = options.is_part.then(read_part).flatten();
+    let change = change.as_deref();
     let text = ctx.keys.read_string(key)?;
     let entry = match text.map(|text| (text, parts(text))) {
         Some((text, Err(_))) if options.is_part => return Ok(answer_plain(&mut ctx.reply, text)),
@@ -363,6 +375,7 @@ fn read(
         is_bare: false,
         details: options.details,
         with_tags: options.with_tags,
+        change,
         limit: ctx.settings.text_max,
     };
     if let Some(share_ms) = options.share_ms
@@ -379,7 +392,7 @@ fn read(
                 ctx.keys.tally.hits -= 1;
                 ctx.reply.array(WITH_LEASE);
                 ctx.reply.bulk(b"busy");
-                ctx.reply.null();
+                write_no_value(&mut ctx.reply, change);
             }
             describe_lease(&mut ctx.reply, &head, share_ms, now, keyspace);
             return Ok(Outcome::Done);
@@ -407,7 +420,7 @@ fn read(
         }
         _ if only_reads => {
             recount_as_miss(ctx, key, head);
-            begin_without_value(&mut ctx.reply, b"miss");
+            begin_without_value(&mut ctx.reply, b"miss", change);
             ctx.reply.null();
             return Ok(Outcome::Done);
         }
@@ -423,12 +436,12 @@ fn read(
         {
             // The caller asks again, and only its last answer is a hit or a miss.
             ctx.keys.tally.hits -= 1;
-            return Ok(wait(ctx, args, options, &head));
+            return Ok(wait(ctx, args, options, &head, change));
         }
         (None, None) if ctx.lacks_memory => return Err(CommandError::OUT_OF_MEMORY),
         _ => {
             recount_as_miss(ctx, key, head);
-            begin_without_value(&mut ctx.reply, b"miss");
+            begin_without_value(&mut ctx.reply, b"miss", change);
         }
     }
     give_lease(ctx, key, head, options.lease_ms)
@@ -501,10 +514,16 @@ fn recount_as_miss(ctx: &mut Context<'_>, key: &[u8], head: Option<Head>) {
 }
 
 /// Another caller is loading. This one looks again when the key changes, or the lease or its own patience ends.
-fn wait(ctx: &mut Context<'_>, args: Args<'_>, options: &GetOptions, head: &Head) -> Outcome {
+fn wait(
+    ctx: &mut Context<'_>,
+    args: Args<'_>,
+    options: &GetOptions,
+    head: &Head,
+    change: Option<&[u8]>,
+) -> Outcome {
     let now = unsigned(ctx.keys.now());
     if !ctx.may_block || options.wait_until <= now {
-        begin_without_value(&mut ctx.reply, b"busy");
+        begin_without_value(&mut ctx.reply, b"busy", change);
         ctx.reply.null();
         return Outcome::Done;
     }
@@ -521,10 +540,10 @@ fn wait(ctx: &mut Context<'_>, args: Args<'_>, options: &GetOptions, head: &Head
     })
 }
 
-/// Whether a CACHE.SET follows a write to the database, and not a load. Without a token it does, unless it says LOCAL.
+/// Whether a CACHE.SET follows a write to the database, and not a load. Without a token or ticket it does, unless it says LOCAL.
 pub fn ends_write_through(args: Args<'_>) -> bool {
     SetOptions::parse(args)
-        .is_ok_and(|it| !it.is_local && it.token.is_none_or(Token::is_reservation))
+        .is_ok_and(|it| !it.is_local && it.token.or(it.ticket).is_none_or(Token::is_reservation))
 }
 
 fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
@@ -562,9 +581,9 @@ fn put(
         ));
     }
     let mut end = NEVER;
-    if let Some((token, old)) = options.token.zip(old) {
-        let Some(latest) = judge_load(ctx, key, token, options) else {
-            end_lease(ctx, key, &old)?;
+    if let Some(start) = options.start() {
+        let Some(latest) = judge_load(ctx, key, start, options) else {
+            options.token.and(old).map_or(Ok(()), |old| end_lease(ctx, key, &old))?;
             return Ok(refuse_value(ctx));
         };
         end = latest;
@@ -578,7 +597,7 @@ fn put(
         version: options.version.unwrap_or(old.map_or(0, |old| old.version)),
         stored: now,
         fresh_until: fresh_until.min(end),
-        load_ms: match options.token {
+        load_ms: match options.start() {
             // An early refresh would only bring another value that ends at the same time.
             Some(_) if end < fresh_until => 0,
             Some(token) => token.age_ms(now).max(1),

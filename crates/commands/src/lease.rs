@@ -2,13 +2,12 @@
 //! the same by scripts where a server lacks these commands, and both may work on the same keys at the same time.
 //! Knows of an entry no more than its head.
 
-use larder_base::number::parse_u64;
 use larder_base::time::Millis;
-use larder_store::keyspace::tags::names;
 use larder_store::{Deadline, EventClass, Text};
 
 use crate::args::Args;
-use crate::cache_entry::{Head, LEASE_AT, LOADING, VERSION_AT};
+use crate::cache::ticket::Ticket;
+use crate::cache_entry::{HEAD, Head, LEASE_AT, LOADING, NEVER, VERSION_AT};
 use crate::context::{Context, Outcome};
 use crate::deadline::Clock;
 use crate::error::CommandError;
@@ -44,7 +43,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ENTRY,
         since: "0.1.0",
         summary: "Stores an entry, unless a newer version exists or the lease was lost.",
-        usage: "key entry milliseconds [TOKEN token [HOLDOFF milliseconds [tag [tag ...]]] | NEWER]",
+        usage: "key entry milliseconds [TOKEN token [TICKET ticket [AGE milliseconds] [HOLDOFF milliseconds]] | NEWER]",
         ..Command::data(Group::String, set, Rules::LEASE.stands_for(&["set"]))
     },
     Command {
@@ -156,8 +155,9 @@ fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
         6.. if args.is(4, "TOKEN") => (Some(token(args.at(5))?), false),
         _ => return Err(CommandError::SYNTAX),
     };
-    let Head { version: new, load_ms, .. } = Head::read(entry).ok_or(NO_ENTRY)?;
-    let when = end_of_holdoff(ctx, args, load_ms)?.map_or(when, |end| end.min(when));
+    let ticket = Ticket::parse(args, 6)?;
+    let written = Head::read(entry).ok_or(NO_ENTRY)?;
+    let new = written.version;
     let old = match find(ctx, key)? {
         Found::Foreign => return Ok(answer(ctx, Done::Foreign)),
         Found::Nothing => None,
@@ -169,36 +169,26 @@ fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     if is_lost || is_late {
         return Ok(answer(ctx, Done::No));
     }
-    if new == 0 && old != 0 {
+    let Some(end) = ticket.map_or(Some(NEVER), |it| it.judge(ctx, key, entry)) else {
+        return Ok(answer(ctx, Done::No));
+    };
+    let head = Head {
         // What comes without a version is as new as what was there.
-        let mut entry = entry.to_vec();
-        if let Some(place) = entry.get_mut(VERSION_AT..VERSION_AT + 8) {
-            place.copy_from_slice(&old.to_be_bytes());
-        }
-        store(ctx, key, &entry, Deadline::At(when));
+        version: if new == 0 { old } else { new },
+        fresh_until: if end < NEVER { written.fresh_until.min(end) } else { written.fresh_until },
+        // An early refresh would only bring another value that ends at the same time.
+        load_ms: if end < written.fresh_until.min(NEVER) { 0 } else { written.load_ms },
+        until: written.until.min(end),
+        ..written
+    };
+    let deadline =
+        Deadline::At(if end < NEVER { when.min(Millis(end.cast_signed())) } else { when });
+    if head == written {
+        store(ctx, key, entry, deadline);
     } else {
-        store(ctx, key, entry, Deadline::At(when));
+        store(ctx, key, &head.with_body(entry.get(HEAD..).unwrap_or_default()), deadline);
     }
     Ok(answer(ctx, Done::Yes))
-}
-
-/// The time at which a loaded entry must end, if its load has begun soon after an invalidation of its key or of a named tag.
-fn end_of_holdoff(
-    ctx: &Context<'_>,
-    args: Args<'_>,
-    load_ms: u32,
-) -> Result<Option<Millis>, CommandError> {
-    const AT: usize = 6;
-    if args.len() <= AT {
-        return Ok(None);
-    }
-    let length = args.get(AT + 1).filter(|_| args.is(AT, "HOLDOFF")).and_then(parse_u64);
-    let length = length.and_then(|it| u32::try_from(it).ok()).ok_or(CommandError::SYNTAX)?;
-    let names = args.from(AT + 2).iter().copied().chain([names::of_key(args.at(1))]);
-    let last = ctx.keys.keyspace().tags().last_invalidation(ctx.keys.db(), names);
-    let now = ctx.keys.now().get();
-    let end = last.map(|time| time.get().saturating_add(length.into()));
-    Ok(end.filter(|end| now - i64::from(load_ms) < *end).map(|end| Millis(end.max(now + 1))))
 }
 
 fn renew(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {

@@ -103,6 +103,11 @@ impl ImportGuards {
         Ok(if guard.is_tripped() { GuardState::Tripped } else { GuardState::Armed })
     }
 
+    /// Whether an import or a restore is connected.
+    pub fn has_members(&self) -> bool {
+        self.0.read().iter().any(|guard| !guard.members.is_empty())
+    }
+
     /// Forgets a client whose connection has ended.
     pub fn leave(&self, client: u64, restrictions: &Restrictions) {
         if self.0.read().iter().any(|guard| guard.members.contains(&client)) {

@@ -375,8 +375,23 @@ fn load_libraries(session: &mut Session, source: &Source) -> Result<(), Failure>
     Ok(())
 }
 
+/// Tells each primary that cached values may arrive which were built from its keys. A guard that is never armed does only that.
+fn announce_keys(session: &mut Session) -> Result<(), Failure> {
+    for address in primaries(session.survey()) {
+        // A server that refuses the command is no Larder, or predates nested values.
+        connection(session, &address)?.pipeline(&[vec![
+            "CLIENT",
+            "IMPORT-GUARD",
+            "JOIN",
+            "restore",
+        ]])?;
+    }
+    Ok(())
+}
+
 fn write_keys(session: &mut Session, source: &Source, existing: Existing) -> Result<(), Failure> {
     let begun = now();
+    announce_keys(session)?;
     in_batches(session, source, "Written", |connection, entries| {
         let (mut commands, mut keys, mut checks) = (Vec::new(), Vec::new(), BTreeMap::new());
         for entry in entries {

@@ -42,7 +42,7 @@ pub(super) fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Comm
 pub(super) fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let words = counted(args, STORE_WORDS)?;
     let mut options = SetOptions::parse_from(args, 2 + words.len())?;
-    if options.token.is_some() || options.is_local {
+    if options.token.or(options.ticket).is_some() || options.is_local {
         return Err(CommandError::SYNTAX);
     }
     let (stores, _) = words.as_chunks::<STORE_WORDS>();

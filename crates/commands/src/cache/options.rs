@@ -1,6 +1,7 @@
 //! The options of the CACHE commands, and their tokens.
 
 use larder_base::rng::Rng;
+use larder_store::keyspace::tags::LAG_MAX_MS;
 use larder_store::keyspace::tags::names::TAGS_MAX;
 
 use crate::args::Args;
@@ -9,7 +10,6 @@ use crate::error::CommandError;
 const LEASE_DEFAULT_MS: u64 = 10_000;
 /// A token holds enough of the clock to time a load of this length.
 const LEASE_MAX_MS: u64 = 3_600_000;
-const LAG_MAX_MS: u64 = 3_600_000;
 const WAIT_MAX_MS: u64 = 3_600_000;
 /// A century, which the six bytes of an entry's end can hold.
 const LIFETIME_MAX_MS: u64 = 100 * 365 * 86_400_000;
@@ -163,6 +163,8 @@ impl GetOptions {
 pub(super) struct SetOptions<'b> {
     pub(super) ttl_ms: u64,
     pub(super) token: Option<Token>,
+    /// The start of a load that has no lease, or a lease that the server has not given.
+    pub(super) ticket: Option<Token>,
     /// The version that the database has given to the write. It comes only with a reservation.
     pub(super) version: Option<u64>,
     pub(super) stale_ms: u64,
@@ -180,10 +182,37 @@ pub(super) struct SetOptions<'b> {
 impl<'b> SetOptions<'b> {
     pub(super) fn parse(args: Args<'b>) -> Result<SetOptions<'b>, CommandError> {
         let options = SetOptions::parse_from(args, 3)?;
-        if options.has_lag() && options.token.is_none() {
-            return Err(CommandError::text("ERR AGE and HOLDOFF need a TOKEN"));
+        if options.has_lag() && options.start().is_none() {
+            return Err(CommandError::text("ERR AGE and HOLDOFF need a TOKEN or a TICKET"));
         }
         Ok(options)
+    }
+
+    /// What tells the start of the load, if the value comes from one.
+    pub(super) fn start(&self) -> Option<Token> {
+        self.ticket.or(self.token)
+    }
+
+    /// Parses `[TICKET ticket] [AGE milliseconds] [HOLDOFF milliseconds]` from a position on.
+    pub(super) fn parse_lag(args: Args<'b>, first: usize) -> Result<Self, CommandError> {
+        let mut options = SetOptions::default();
+        for at in (first..args.len()).step_by(2) {
+            options.parse_lag_option(args, at)?;
+        }
+        Ok(options)
+    }
+
+    fn parse_lag_option(&mut self, args: Args<'b>, at: usize) -> Result<(), CommandError> {
+        if args.is(at, "AGE") {
+            self.age_ms = Some(number(args, at, "AGE", 0, LAG_MAX_MS)?);
+        } else if args.is(at, "HOLDOFF") {
+            self.holdoff_ms = Some(number(args, at, "HOLDOFF", 0, LAG_MAX_MS)?);
+        } else if args.is(at, "TICKET") {
+            self.ticket = Some(Token::parse(args.get(at + 1).ok_or(CommandError::SYNTAX)?)?);
+        } else {
+            return Err(CommandError::SYNTAX);
+        }
+        Ok(())
     }
 
     /// Whether invalidations from before the lease count too.
@@ -205,10 +234,6 @@ impl<'b> SetOptions<'b> {
                 options.ttl_ms = number(args, at, "TTL", 1, LIFETIME_MAX_MS)?;
             } else if args.is(at, "STALE") {
                 options.stale_ms = number(args, at, "STALE", 0, LIFETIME_MAX_MS)?;
-            } else if args.is(at, "AGE") {
-                options.age_ms = Some(number(args, at, "AGE", 0, LAG_MAX_MS)?);
-            } else if args.is(at, "HOLDOFF") {
-                options.holdoff_ms = Some(number(args, at, "HOLDOFF", 0, LAG_MAX_MS)?);
             } else if args.is(at, "JITTER") {
                 options.jitter_percent = number(args, at, "JITTER", 0, 100)?;
             } else if args.is(at, "TAGS") && options.tags.is_empty() {
@@ -222,7 +247,7 @@ impl<'b> SetOptions<'b> {
             } else if args.is(at, "TOKEN") {
                 options.token = Some(Token::parse(args.get(at + 1).ok_or(CommandError::SYNTAX)?)?);
             } else {
-                return Err(CommandError::SYNTAX);
+                options.parse_lag_option(args, at)?;
             }
             at += 2;
         }

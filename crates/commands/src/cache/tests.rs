@@ -361,7 +361,7 @@ fn the_start_of_a_load_decides_whether_it_is_held_off() {
     let token = token_of(&mut harness, "CACHE.GET k", "miss");
     harness.now.0 += 900;
     harness.script(&[
-        ("CACHE.SET k v TTL 60000 HOLDOFF 500", "-ERR AGE and HOLDOFF need a TOKEN"),
+        ("CACHE.SET k v TTL 60000 HOLDOFF 500", "-ERR AGE and HOLDOFF need a TOKEN or a TICKET"),
         (&format!("CACHE.MSET 1 k {token} v TTL 60000 HOLDOFF 500"), "*1 :1"),
         ("PTTL k", ":1"),
     ]);
@@ -384,4 +384,19 @@ fn a_part_is_noted_whatever_its_key_holds() {
         assert_eq!(harness.run("CACHE.GET k LEASE 0 PART"), reply);
         assert!(has_parts(&harness));
     }
+}
+
+#[test]
+fn a_ticket_guards_a_load_without_a_lease() {
+    let mut harness = CommandHarness::new();
+    let store = |harness: &mut CommandHarness, meanwhile: &str| {
+        let reply = harness.run("CACHE.TICKET k");
+        invalidate(harness, meanwhile);
+        let ticket = reply.rsplit(' ').next().unwrap();
+        harness.run(&format!("CACHE.SET k v TTL 60000 TICKET {ticket} HOLDOFF 500 TAGS 1 t"))
+    };
+    assert_eq!(store(&mut harness, "t"), ":0");
+    assert_eq!(store(&mut harness, "k"), ":0");
+    assert_eq!(store(&mut harness, "other"), ":1");
+    assert_eq!(harness.run("PTTL k"), ":500");
 }

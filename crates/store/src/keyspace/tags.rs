@@ -21,6 +21,9 @@ use crate::keyspace::subscribers::{BulkChange, Filter, KeyChange, Subscriber};
 use crate::keyspace::{DbIndex, Keyspace, Located};
 use crate::{Readable, Text};
 
+/// The longest time by which a source may lag behind its invalidations.
+pub const LAG_MAX_MS: u64 = 3_600_000;
+
 /// The index and the log of one keyspace.
 pub struct Tags {
     hasher: KeyHasher,
@@ -99,9 +102,11 @@ impl Tags {
             // Without tags, the lease alone shows that the key was not invalidated.
             false => hashes.is_empty(),
         };
-        let is_recent = load
-            .data_time
-            .is_none_or(|time| log.reaches_back_to(time) && last.is_none_or(|it| it.time < time));
+        let reported = load.tags.iter().filter_map(|tag| names::change_time(tag));
+        let invalidated_at = reported.chain(last.map(|it| it.time)).max();
+        let is_recent = load.data_time.is_none_or(|time| {
+            log.reaches_back_to(time) && invalidated_at.is_none_or(|it| it < time)
+        });
         if !is_current || !is_recent {
             return None;
         }
@@ -111,17 +116,21 @@ impl Tags {
             self.index.set(db, at, sorted(hashes));
         }
         drop(log);
-        Some(Admitted { invalidated_at: last.map(|it| it.time) })
+        Some(Admitted { invalidated_at })
     }
 
-    /// The time of the last invalidation of any of these names, if the log still has it.
-    pub fn last_invalidation<'n>(
-        &self,
-        db: DbIndex,
-        names: impl Iterator<Item = &'n [u8]>,
-    ) -> Option<Millis> {
-        let hashes = self.hashes(names);
-        self.log.read().last(db, hashes.into_iter()).map(|it| it.time)
+    /// Records that a loader reads a key, whose slot the caller has locked. If the key has lately changed without a broadcast,
+    /// this returns a tag that tells the outer value's node so.
+    pub fn read_part(&self, db: DbIndex, key: &[u8], now: Millis) -> Option<Vec<u8>> {
+        self.nesting.note_part(db);
+        // All keys get the same time, so that a value with many parts needs only one such tag for each shard.
+        let latest = self.nesting.last_local_change()?;
+        if now.get().saturating_sub(latest.get()) > LAG_MAX_MS.cast_signed() {
+            return None;
+        }
+        let hash = self.hasher.hash(names::of_key(key));
+        let last = self.log.read().last(db, std::iter::once(hash))?;
+        (last.time <= latest).then(|| names::of_change(latest))
     }
 
     /// Refuses the running loads that turn out to have one of these tags. The caller then deletes the entries.

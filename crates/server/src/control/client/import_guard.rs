@@ -51,6 +51,8 @@ pub fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
     let engine = &server.node.engine;
     let state =
         engine.import_guards.join(call.session.id, args.at(3), scope, &engine.restrictions)?;
+    // The keys that arrive on other shards may have been built from this node's.
+    engine.keyspace.tags().doubt_nesting();
     call.reply().simple(match state {
         GuardState::Idle => "idle",
         GuardState::Armed => "armed",

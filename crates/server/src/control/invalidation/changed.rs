@@ -68,6 +68,9 @@ fn change_key(
         has_outer_values = tags.nesting().has_parts(db)
             || invalidations::travels(&server.node, db, selection)
             || if is_whole { tags.index_bytes() > 0 } else { tags.nesting().is_in_doubt(db) };
+        if !has_outer_values && !is_whole {
+            tags.nesting().note_local_change(now);
+        }
         // A request that must be forwarded runs again, and counts its key then.
         let is_spared = change.keeps_key || has_outer_values && !can_finish;
         if is_spared { Vec::new() } else { vec![change.key.to_vec()] }
@@ -106,7 +109,8 @@ fn leave_to_entry_node(call: &mut Call<'_, '_, '_>, deleted: i64) {
     }
     let (engine, db) = (&call.runner.server.node.engine, call.session.db);
     let tags = engine.keyspace.tags();
-    let is_hopeless = engine.regions.is_on() || tags.has_entries(db);
+    let is_hopeless =
+        engine.regions.is_on() || engine.import_guards.has_members() || tags.has_entries(db);
     let doubt = if is_hopeless { None } else { tags.nesting().begin_inquiry(db, call.runner.now) };
     let mut reply = call.reply();
     reply.array(2);

@@ -1,6 +1,10 @@
 //! How a cache entry holds the names of its tags. Its body begins with their number in two bytes, and then each name follows its
 //! length in one byte. Any client can write such a string, so nothing in it is trusted.
 
+use larder_base::number;
+use larder_base::time::Millis;
+
+const CHANGE: &[u8] = b"\0changed:";
 /// The bytes of an entry before its body.
 pub const HEAD: usize = 56;
 /// The kind of an entry with tags and a value.
@@ -13,6 +17,16 @@ pub const TAGS_MAX: usize = 1024;
 /// The tag of the values that were built from a key.
 pub fn of_key(key: &[u8]) -> &[u8] {
     key.get(..u8::MAX.into()).unwrap_or(key)
+}
+
+/// The tag that tells a node of a change at this time, which only the node of a part has logged.
+pub fn of_change(time: Millis) -> Vec<u8> {
+    [CHANGE, time.get().to_string().as_bytes()].concat()
+}
+
+/// Undoes [`of_change`].
+pub(super) fn change_time(tag: &[u8]) -> Option<Millis> {
+    number::parse_i64(tag.strip_prefix(CHANGE)?).map(Millis)
 }
 
 /// Whether a string begins like an entry with tags.

@@ -4,8 +4,8 @@
 //! its outer value. A node that takes slots over has missed such reads, so it is in *doubt* until all shards have shown that they
 //! hold no tagged entry.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 
 use larder_base::databases::DatabaseSet;
 use larder_base::time::Millis;
@@ -19,6 +19,8 @@ const INQUIRY_PAUSE_MS: i64 = 10_000;
 /// What one node knows about reads of parts.
 pub struct Nesting {
     has_parts: [AtomicBool; 256],
+    /// When a key last changed without a broadcast, or 0.
+    last_local_change: AtomicI64,
     /// The cluster has never had an owner for every slot, as far as this process has seen.
     is_founding: AtomicBool,
     doubt: Mutex<Doubt>,
@@ -36,6 +38,7 @@ impl Nesting {
     pub(super) fn new() -> Nesting {
         Nesting {
             has_parts: std::array::from_fn(|_| AtomicBool::new(false)),
+            last_local_change: AtomicI64::new(0),
             is_founding: AtomicBool::new(true),
             doubt: Mutex::default(),
         }
@@ -58,6 +61,15 @@ impl Nesting {
     /// Whether a loader has read a key of the database on this node.
     pub fn has_parts(&self, db: DbIndex) -> bool {
         self.flag(db).load(SeqCst)
+    }
+
+    /// Records that the other shards are not told of the change of a key, whose slot the caller has locked.
+    pub fn note_local_change(&self, now: Millis) {
+        self.last_local_change.fetch_max(now.get(), SeqCst);
+    }
+
+    pub(super) fn last_local_change(&self) -> Option<Millis> {
+        Some(self.last_local_change.load(SeqCst)).filter(|it| *it != 0).map(Millis)
     }
 
     /// Whether a loader may have read one of this node's keys elsewhere, or before a restart.
