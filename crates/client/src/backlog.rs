@@ -1,7 +1,7 @@
 //! Invalidations that did not reach their server. While one is listed here, its key is not served from any cache of this
 //! client. Knows no server: `cache::invalidation` repeats them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,6 +10,8 @@ use parking_lot::Mutex;
 
 /// The memory for listed keys: about 100,000 of usual length. Beyond it, whole slots are listed instead.
 const BYTES_MAX: usize = 16 << 20;
+/// An application may create a cache for each of its tenants.
+const CACHES_MAX: usize = 1000;
 /// What a listed key takes besides its bytes.
 const OVERHEAD: usize = 128;
 
@@ -29,6 +31,12 @@ struct State {
     bytes: usize,
     /// For each key prefix, the slots in which all keys with that prefix must be deleted.
     slots: BTreeMap<Vec<u8>, Slots>,
+    /// The names of the listed tags, each with the number of its keys.
+    names: HashMap<Vec<u8>, usize>,
+    /// The prefixes of the caches that have entries with names.
+    named: BTreeSet<Vec<u8>>,
+    /// A key or tag has found no room, so any entry with names may be outdated.
+    has_lost_names: bool,
     serial: u64,
 }
 
@@ -64,6 +72,35 @@ impl Backlog {
         self.is_used() && self.state.lock().holds(key)
     }
 
+    /// The same for an entry that the server indexes under this tag, or under the key of this part.
+    pub(crate) fn holds_name(&self, name: &[u8]) -> bool {
+        // A family stands for many names, and so does a key that was cut.
+        let is_wide = name.ends_with(b":") || name.len() >= usize::from(u8::MAX);
+        self.is_used() && {
+            let state = self.state.lock();
+            is_wide || state.has_lost_names || state.names.contains_key(name) || state.holds(name)
+        }
+    }
+
+    /// Notes a cache that has entries with names.
+    pub(crate) fn note_named(&self, prefix: Vec<u8>) {
+        let mut state = self.state.lock();
+        if state.named.len() < CACHES_MAX {
+            state.named.insert(prefix);
+        }
+    }
+
+    /// After names have found no room, lists all keys of the caches that use names.
+    pub(crate) fn list_named(&self) {
+        self.edit(|state| {
+            if std::mem::take(&mut state.has_lost_names) {
+                for prefix in state.named.clone() {
+                    state.add_slots(&prefix, all_slots());
+                }
+            }
+        });
+    }
+
     pub(crate) fn is_used(&self) -> bool {
         self.used.load(Ordering::Acquire)
     }
@@ -74,7 +111,7 @@ impl Backlog {
 
     /// Lists all keys with this prefix.
     pub(crate) fn add_all(&self, prefix: &[u8]) {
-        self.edit(|state| state.add_slots(prefix, (0..=u16::MAX).map_while(Slot::new)));
+        self.edit(|state| state.add_slots(prefix, all_slots()));
     }
 
     /// Up to `max` listed keys that follow `after`.
@@ -132,7 +169,8 @@ impl Backlog {
     fn edit(&self, edit: impl FnOnce(&mut State)) {
         let mut state = self.state.lock();
         edit(&mut state);
-        self.used.store(!state.keys.is_empty() || !state.slots.is_empty(), Ordering::Release);
+        let is_used = !state.keys.is_empty() || !state.slots.is_empty() || state.has_lost_names;
+        self.used.store(is_used, Ordering::Release);
     }
 }
 
@@ -157,11 +195,15 @@ impl State {
         }
         let bytes = weight(&key, &owed);
         if self.bytes + bytes > BYTES_MAX {
+            self.has_lost_names = true;
             let keys = owed.copies.iter().chain([&key]);
             return self.add_slots(&owed.prefix, keys.map(|key| Slot::of_key(key)));
         }
         self.serial += 1;
         self.bytes += bytes;
+        for name in &owed.names {
+            *self.names.entry(name.clone().into_bytes()).or_default() += 1;
+        }
         self.keys.insert(key, Owed { serial: self.serial, ..owed });
     }
 
@@ -174,8 +216,18 @@ impl State {
     fn remove(&mut self, key: &[u8]) -> Option<Owed> {
         let owed = self.keys.remove(key)?;
         self.bytes -= weight(key, &owed);
+        for name in owed.names.iter().map(String::as_bytes) {
+            match self.names.get_mut(name) {
+                Some(count @ 2..) => *count -= 1,
+                _ => drop(self.names.remove(name)),
+            }
+        }
         Some(owed)
     }
+}
+
+fn all_slots() -> impl Iterator<Item = Slot> {
+    (0..=u16::MAX).map_while(Slot::new)
 }
 
 fn weight(key: &[u8], owed: &Owed) -> usize {
@@ -223,5 +275,9 @@ mod tests {
         assert!(backlog.holds(b"c:{a}3"), "it failed after the sweep began");
         backlog.settle_slots(b"c:", &backlog.slots()[&b"c:"[..]]);
         assert!(!backlog.holds(b"c:{a}3"));
+        backlog.note_named(b"page:".to_vec());
+        assert!(backlog.holds_name(b"c:{a}3"), "the values that were built from it are unknown");
+        backlog.list_named();
+        assert!(backlog.holds(b"page:1") && !backlog.holds_name(b"c:{a}3"));
     }
 }

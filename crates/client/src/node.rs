@@ -49,6 +49,8 @@ pub(crate) struct Node {
     pub(crate) covered: AtomicU64,
     /// It refused Larder's own commands, and is not asked for them before this moment of `replicas::clock`.
     pub(crate) leaseless_until: AtomicU64,
+    /// The same for CACHE.TICKET.
+    pub(crate) ticketless_until: AtomicU64,
     /// The same for `REGION.INVALIDATE`, which is younger than the lease commands.
     pub(crate) regionless_until: AtomicU64,
 }
@@ -98,6 +100,7 @@ impl Node {
             certificate_name: std::sync::atomic::AtomicUsize::new(0),
             covered: AtomicU64::new(0),
             leaseless_until: AtomicU64::new(0),
+            ticketless_until: AtomicU64::new(0),
             regionless_until: AtomicU64::new(0),
             config,
         })

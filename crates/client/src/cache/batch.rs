@@ -1,5 +1,6 @@
 //! Many keys at once: batch loads, and filling a cold cache at a bounded rate.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::error::Error as StdError;
 use std::hash::Hash;
@@ -11,17 +12,17 @@ use tokio::time::{sleep, sleep_until, timeout};
 use crate::bounds::bounded;
 use crate::join::join_all;
 
+use super::basis::Basis;
 use super::change::Changed;
-use super::entry::TagStamp;
 use super::flight::Flight;
-use super::inheritance::Inheritance;
+use super::inheritance::{Form, Inheritance};
 use super::lease::{FAILED_PAUSE, Held, Holder, Unused};
 use super::loading::loader_error;
 use super::parts::Inherited;
 use super::policy::Policy;
 use super::reading::{Lease, Seen};
 use super::storing::{Encoded, panicked};
-use super::waiting::{Outer, Wait};
+use super::waiting::{Permit, Wait};
 use super::{Cache, CacheError, Cached, Loaded};
 
 /// Reads that are on their way together.
@@ -50,6 +51,8 @@ impl Missing {
 struct Batch<'k, K, V> {
     keys: &'k [K],
     whole: Vec<Vec<u8>>,
+    /// The call's policy with the tags of each key.
+    policies: Vec<Cow<'k, Policy>>,
     values: Vec<Option<Arc<V>>>,
     /// The wait of a key that has not been looked at.
     start: Wait,
@@ -107,18 +110,26 @@ impl<V: Cached> Cache<V> {
         E: Into<Box<dyn StdError + Send + Sync>> + Send + 'static,
     {
         let (shared, mut has_waited) = (&*self.shared, false);
+        let whole: Vec<_> = keys.iter().map(|key| shared.key(key.as_ref(), 0)).collect();
+        let policies: Vec<_> =
+            keys.iter().map(|it| shared.policy_of(it.as_ref(), policy)).collect();
+        let heir = shared.bequeath(&whole, policy).await;
+        for own in policies.iter().filter(|_| heir.is_some() && shared.declares_tags()) {
+            shared.bequeath(&[] as &[&[u8]], own).await;
+        }
         let mut batch = Batch {
             start: Wait::new(policy, Instant::now()),
             waits: HashMap::new(),
-            heir: self.bequeath_tags(policy).await,
+            heir,
             keys,
-            whole: keys.iter().map(|key| self.shared.key(key.as_ref(), 0)).collect(),
+            whole,
+            policies,
             values: keys.iter().map(|key| self.queued(key.as_ref(), policy)?.value).collect(),
         };
         let unknown = batch.values.iter().enumerate().filter(|(_, value)| value.is_none());
         let mut open: Vec<usize> = unknown.map(|(at, _)| at).collect();
         while !open.is_empty() {
-            let seen = self.look_many(&batch.whole, &open, policy).await;
+            let seen = self.look_many(&batch.whole, &batch.policies, &open).await;
             let missed = self.take_hits(&mut batch, open, seen);
             let mut unused = Unused { store: &shared.store, leases: Vec::new() };
             let mut missing = self.lease_many(&mut batch, missed, &mut unused).await;
@@ -135,9 +146,7 @@ impl<V: Cached> Cache<V> {
                 }
                 let is_unleased = leases.is_empty();
                 let permit = if is_unleased { batch.start.permit(shared).await } else { None };
-                let keys = missing.iter().map(|it| it.whole.clone()).collect();
-                let outer = batch.start.load_of(shared, keys, permit);
-                let work = self.load_many(&mut batch, &missing, policy, outer, &load);
+                let work = self.load_many(&mut batch, &missing, policy, permit, &load);
                 let outcome = shared.store.holding(&leases, work).await;
                 unused.leases.clear();
                 outcome?;
@@ -225,12 +234,17 @@ impl<V: Cached> Cache<V> {
     }
 
     /// Reads several entries, many at a time.
-    async fn look_many(&self, whole: &[Vec<u8>], open: &[usize], policy: &Policy) -> Vec<Seen<V>> {
+    async fn look_many(
+        &self,
+        whole: &[Vec<u8>],
+        policies: &[Cow<'_, Policy>],
+        open: &[usize],
+    ) -> Vec<Seen<V>> {
         let mut all = Vec::with_capacity(open.len());
         for group in open.chunks(READS) {
-            let keys = group.iter().filter_map(|at| whole.get(*at));
-            let looks = keys.map(|key| {
-                let (cache, key, policy) = (self.clone(), key.clone(), policy.clone());
+            let keys = group.iter().filter_map(|at| whole.get(*at).zip(policies.get(*at)));
+            let looks = keys.map(|(key, policy)| {
+                let (cache, key, policy) = (self.clone(), key.clone(), Policy::clone(policy));
                 async move { cache.look(&key, &policy, false).await }
             });
             all.extend(join_all(looks).await);
@@ -243,7 +257,7 @@ impl<V: Cached> Cache<V> {
         batch: &mut Batch<'_, K, V>,
         missing: &[Missing],
         policy: &Policy,
-        outer: Outer,
+        permit: Option<Permit>,
         load: &impl Fn(Vec<K>) -> F,
     ) -> Result<(), CacheError>
     where
@@ -256,13 +270,17 @@ impl<V: Cached> Cache<V> {
         let shared = &*self.shared;
         shared.counters.misses.add(u64::try_from(missing.len()).unwrap_or(0));
         shared.counters.loads.add(1);
-        let stamps = shared.stamps(policy).await.ok();
+        let own = |it: &Missing| batch.policies.get(it.at).cloned();
+        let policies: Vec<_> = missing.iter().filter_map(own).collect();
+        let (form, bases) = self.bases(missing, &policies, batch.start.may_name(shared)).await;
+        let wholes = missing.iter().map(|it| it.whole.clone()).collect();
+        let outer = batch.start.load_of(shared, wholes, permit, form);
         let started = Instant::now();
         let keys =
             missing.iter().filter_map(|missing| batch.keys.get(missing.at).cloned()).collect();
         let inheritance = outer.inheritance.clone();
         let outcome = outer.spawn(load(keys)).await.map_err(panicked);
-        let inherited = inheritance.finish(shared, policy);
+        let inherited = inheritance.finish();
         batch.bequeath(&inherited);
         let load_time = started.elapsed();
         let loaded = outcome.and_then(|found| found.map_err(|error| loader_error(error.into())));
@@ -284,13 +302,45 @@ impl<V: Cached> Cache<V> {
                 return Err(error);
             }
         };
-        let stores = missing.iter().zip(encoded).filter_map(|(missing, mut encoded)| {
+        let mut stores = Vec::new();
+        for (((missing, mut encoded), policy), basis) in
+            missing.iter().zip(encoded).zip(&policies).zip(bases)
+        {
             encoded.inherited = inherited.clone();
-            Some(self.store_one(missing.lease()?, encoded, policy, stamps.clone(), load_time))
-        });
-        let stores: Vec<_> = stores.collect();
+            let store = |lease| self.store_one(lease, encoded, policy, basis, load_time);
+            stores.extend(missing.lease().map(store));
+        }
         join_all(stores).await;
         Ok(())
+    }
+
+    /// The basis of each key that may be stored. All have the same form, because one loader reads the parts for all.
+    async fn bases(
+        &self,
+        missing: &[Missing],
+        policies: &[Cow<'_, Policy>],
+        may_name: bool,
+    ) -> (Form, Vec<Option<Basis>>) {
+        let (shared, mut tickets) = (&*self.shared, Vec::new());
+        for (key, policy) in missing.iter().zip(policies) {
+            tickets.push(async move {
+                key.token?;
+                shared.ticket(&key.whole, policy, may_name).await.ok()
+            });
+        }
+        let tickets = join_all(tickets).await;
+        if may_name && !tickets.contains(&Some(None)) {
+            let bases = tickets.into_iter().map(|it| it.flatten().map(Basis::Ticket));
+            return (Form::Names, bases.collect());
+        }
+        let mut bases: Vec<Option<Basis>> = Vec::new();
+        for policy in policies {
+            bases.push(match bases.last() {
+                Some(same) if shared.key_tags.is_none() => same.clone(),
+                _ => shared.stamps(policy).await.ok().map(Basis::Stamps),
+            });
+        }
+        (Form::Stamps, bases)
     }
 
     async fn store_one(
@@ -298,13 +348,14 @@ impl<V: Cached> Cache<V> {
         lease: Held<'_>,
         encoded: Encoded,
         policy: &Policy,
-        stamps: Option<Vec<TagStamp>>,
+        basis: Option<Basis>,
         load_time: Duration,
     ) {
-        if let Some(stamps) = stamps.filter(|_| encoded.is_wanted(policy))
-            && let Ok((entry, ttl)) = self.entry(encoded, policy, stamps, load_time).await
+        let age = encoded.age;
+        if let Some(basis) = basis.filter(|_| encoded.is_wanted(policy))
+            && let Ok((entry, ttl)) = self.entry(encoded, policy, &basis, load_time).await
         {
-            self.fill(lease, &entry, ttl, policy).await;
+            self.fill(lease, &entry, ttl, &basis.options(age, policy.holdoff)).await;
         } else {
             self.shared.store.release(lease, FAILED_PAUSE).await;
         }
@@ -314,7 +365,7 @@ impl<V: Cached> Cache<V> {
 impl<K, V> Batch<'_, K, V> {
     fn bequeath(&self, inherited: &Inherited) {
         if let Some(heir) = &self.heir {
-            heir.add(inherited.parts());
+            heir.add(inherited);
         }
     }
 }
@@ -331,7 +382,7 @@ impl<K: Eq + Hash, V> Batch<'_, K, V> {
         let take = |missing: &Missing| {
             let loaded = match self.keys.get(missing.at).and_then(|key| found.get(key)) {
                 Some(loaded) => Loaded { value: loaded.value.clone(), ..*loaded },
-                None => Loaded { value: None, version: 0, ttl: None },
+                None => Loaded::of(None),
             };
             if let Some(place) = self.values.get_mut(missing.at) {
                 place.clone_from(&loaded.value);

@@ -16,8 +16,8 @@ pub(super) enum Change<'c> {
     /// Takes the lease, unless somebody has it or has stored a value since: `seen` is the end of freshness that the
     /// caller saw. `entry` is what to store where nothing is.
     Take { entry: &'c [u8], now: u64, ttl: u64, seen: u64 },
-    /// Stores a loaded value, if the lease is still there. Only Larder's command takes the words of `holdoff`.
-    Fill { entry: &'c [u8], token: u64, ttl: u64, holdoff: &'c [Vec<u8>] },
+    /// Stores a loaded value, if the lease is still there. Only Larder's command takes the words of `ticket`.
+    Fill { entry: &'c [u8], token: u64, ttl: u64, ticket: &'c [Vec<u8>] },
     /// Stores a value that comes with its version, unless a newer one is there.
     Put { entry: &'c [u8], ttl: u64 },
     /// Removes a value older than the version of `entry`, and keeps older ones out.
@@ -104,8 +104,8 @@ impl Change<'_> {
     }
 
     /// The arguments that only the command takes, after those of [`Change::request`].
-    pub(super) fn holdoff(&self) -> &[Vec<u8>] {
-        if let Self::Fill { holdoff, .. } = self { holdoff } else { &[] }
+    pub(super) fn ticket(&self) -> &[Vec<u8>] {
+        if let Self::Fill { ticket, .. } = self { ticket } else { &[] }
     }
 
     /// The request that decides the same on the server, and its arguments behind the key.
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn a_value_needs_its_lease() {
         let mine = entry(Kind::Value, 0, 0, 0);
-        let fill = Change::Fill { entry: &mine, token: 7, ttl: 5, holdoff: &[] };
+        let fill = Change::Fill { entry: &mine, token: 7, ttl: 5, ticket: &[] };
         assert_eq!(fill.decide(b""), Step::Nothing(Changed::No), "invalidated meanwhile");
         assert_eq!(fill.decide(&entry(Kind::Loading, 8, 99, 0)), Step::Nothing(Changed::No));
         assert!(matches!(fill.decide(&entry(Kind::Loading, 7, 0, 0)), Step::Set(_, 5)));

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 
-use super::parts::Inherited;
+use super::parts::{Inherited, Names};
 use super::policy::Compression;
 
 /// The first bytes of every entry: a letter and the format's version.
@@ -44,8 +44,10 @@ const KINDS: [Kind; 7] = [
     Kind::Value,
     Kind::Absent,
 ];
-/// From this kind on, the body begins with the names of tags that the server indexes. Only CACHE.SET writes those.
+/// From this kind on, the body begins with the names of tags that the server indexes.
 const NAMED_KINDS: u8 = 5;
+/// In the packing of such an entry, this bit stands for the kind `Chunked`, which the server would not index.
+const IN_CHUNKS: u8 = 8;
 
 /// The head of an entry. Times are milliseconds since 1970, by the clock of who wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,10 +76,8 @@ pub(super) type TagStamp = (u64, u64);
 pub(super) struct Entry {
     pub(super) head: Head,
     pub(super) tags: Vec<TagStamp>,
-    /// They fill further places of tags, after one that has the hash 0 and their length.
+    /// Stamps fill further places of tags, after one that has the hash 0 and their length. Names precede the body.
     pub(super) inherited: Inherited,
-    /// The tags that the server indexes.
-    pub(super) names: Vec<Bytes>,
     pub(super) body: Bytes,
 }
 
@@ -150,13 +150,16 @@ impl Entry {
             out.extend_from_slice(&stamp.to_be_bytes());
         }
         out.extend_from_slice(&inherited);
+        if let Inherited::Named(names) = &self.inherited {
+            put_names(&mut out, self.head.kind, names);
+        }
         out.extend_from_slice(&self.body);
         out
     }
 
     /// Nothing if the bytes are no entry of ours.
     pub(super) fn decode(bytes: &Bytes) -> Option<Self> {
-        let head = Head::decode(bytes)?;
+        let mut head = Head::decode(bytes)?;
         let end = HEAD + usize::try_from(head.tags).ok()? * PLACE;
         let (mut places, mut tags, mut inherited) =
             (bytes.get(HEAD..end)?, Vec::new(), Inherited::Nothing);
@@ -171,19 +174,37 @@ impl Entry {
             places = rest;
         }
         let mut body = bytes.slice(end..);
-        let has_names = *bytes.get(MAGIC.len())? >= NAMED_KINDS;
-        let names = if has_names { take_names(&mut body)? } else { Vec::new() };
-        Some(Self { head, tags, inherited, names, body })
+        if *bytes.get(MAGIC.len())? >= NAMED_KINDS {
+            inherited = take_names(&mut body)?.into();
+            if head.packing & IN_CHUNKS != 0 {
+                (head.kind, head.packing) = (Kind::Chunked, head.packing & !IN_CHUNKS);
+            }
+        }
+        Some(Self { head, tags, inherited, body })
+    }
+}
+
+/// Appends the count and the names of tags to a head, and gives that the kind which the server indexes.
+fn put_names(out: &mut Vec<u8>, kind: Kind, names: &Names) {
+    if let [_, _, mark, packing, ..] = out.as_mut_slice() {
+        *mark = NAMED_KINDS + u8::from(kind == Kind::Absent);
+        *packing |= if kind == Kind::Chunked { IN_CHUNKS } else { 0 };
+    }
+    out.extend_from_slice(&u16::try_from(names.len()).unwrap_or(u16::MAX).to_be_bytes());
+    for name in names {
+        out.push(u8::try_from(name.len()).unwrap_or(u8::MAX));
+        out.extend_from_slice(name);
     }
 }
 
 /// Removes the count and the names of tags from the start of a body.
-fn take_names(body: &mut Bytes) -> Option<Vec<Bytes>> {
+fn take_names(body: &mut Bytes) -> Option<Names> {
     let mut take = |len: usize| (len <= body.len()).then(|| body.split_to(len));
     let count = u16::from_be_bytes(*take(2)?.first_chunk()?);
     let name = |_| {
         let len = *take(1)?.first()?;
-        take(len.into())
+        // A copy, because the names outlive a body that may be large.
+        take(len.into()).map(|name| Bytes::copy_from_slice(&name))
     };
     (0..count).map(name).collect()
 }
@@ -291,7 +312,6 @@ mod tests {
             head,
             tags: vec![(1, 2), (3, u64::MAX)],
             inherited: Inherited::Nothing,
-            names: Vec::new(),
             body: "body".into(),
         }
     }
@@ -309,6 +329,16 @@ mod tests {
             Entry::decode(&"just a text that somebody else has put there, long enough".into()),
             None
         );
+    }
+
+    #[test]
+    fn names_come_back_with_each_kind_of_value() {
+        for kind in [Kind::Value, Kind::Absent, Kind::Chunked] {
+            let inherited = Names::from(["c:t".into(), "c:part".into()]).into();
+            let head = Head { kind, tags: 0, ..entry().head };
+            let written = Entry { head, tags: Vec::new(), inherited, ..entry() };
+            assert_eq!(Entry::decode(&written.encode().into()), Some(written));
+        }
     }
 
     #[test]

@@ -1,56 +1,124 @@
-//! Collects the tags of the cached values that a running loader reads.
+//! Collects the keys and tags of the cached values that a running loader reads.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::client::Client;
+use crate::join::join_all;
 
 use super::Shared;
-use super::parts::{Inherited, Parts};
+use super::parts::{Inherited, Names, Parts};
 use super::policy::Policy;
+use super::tag_names;
+use super::waiting::heir;
 
-/// The most tags that a value inherits. Each hit reads their stamps.
+/// The most stamps that a value inherits. Each hit reads them.
 const PARTS_MAX: usize = 1024;
 /// A tag's key may have this length, so that the most parts still fit into an entry.
 const KEY_BYTES_MAX: usize = 512;
+/// Parts that are announced together.
+const PAGE: usize = 256;
+
+/// What a load inherits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    Stamps,
+    Names,
+    /// A copy is deleted with its original, so it needs only that one's names, and is no reason for broadcasts.
+    NamesOfCopy,
+}
 
 /// What a running load has inherited so far.
 pub(super) struct Inheritance {
     client: Client,
+    pub(super) form: Form,
+    /// The load around this one gets the names at once, because its loader may catch an error of this one.
+    outer: Option<Arc<Inheritance>>,
     /// `None` once a tag could not be recorded. The value is then not stored.
-    parts: Mutex<Option<Parts>>,
+    found: Mutex<Option<(Parts, Names)>>,
 }
 
 impl Inheritance {
-    pub(super) fn new(client: &Client) -> Arc<Self> {
-        Arc::new(Self { client: client.clone(), parts: Mutex::new(Some(Parts::new())) })
+    pub(super) fn new(client: &Client, form: Form, outer: Option<Arc<Self>>) -> Arc<Self> {
+        let outer = outer.filter(|it| form != Form::Stamps && it.form != Form::Stamps);
+        let found = Mutex::new(Some(Default::default()));
+        Arc::new(Self { client: client.clone(), form, outer, found })
     }
 
-    /// Whether the stamps of that client's caches can be read where this load's value is stored.
+    /// Whether the tags of that client's caches are invalidated where this load's value is stored.
     pub(super) fn reaches(&self, client: &Client) -> bool {
         let (own, other) = (&self.client.inner.config, &client.inner.config);
         own.database == other.database && own.servers.iter().any(|it| other.servers.contains(it))
     }
 
-    /// Of two stamps of one tag the first stays, because the value holds data from that time.
-    pub(super) fn add(&self, more: Option<&Parts>) {
-        let mut parts = self.parts.lock();
-        *parts = parts.take().zip(more).and_then(|(mut parts, more)| {
-            for (key, stamp) in more {
-                parts.entry(key.clone()).or_insert(*stamp);
-            }
-            let fits = parts.len() <= PARTS_MAX && more.keys().all(|it| it.len() <= KEY_BYTES_MAX);
-            fits.then_some(parts)
+    /// Takes over what a part depends on.
+    pub(super) fn add(&self, more: &Inherited) {
+        if let Some(outer) = &self.outer {
+            outer.add(more);
+        }
+        let mut found = self.found.lock();
+        *found = found.take().filter(|_| *more != Inherited::Unknown).and_then(|(parts, names)| {
+            Some(match self.form {
+                Form::Stamps => (with_stamps(parts, more.parts()?)?, names),
+                Form::Names | Form::NamesOfCopy => (parts, with_names(names, more)?),
+            })
         });
     }
 
-    /// Leaves out the tags of the load's own policy, whose stamps are older and are checked anyway.
-    pub(super) fn finish<V>(&self, shared: &Shared<V>, policy: &Policy) -> Inherited {
-        let Some(mut parts) = self.parts.lock().take() else { return Inherited::Unknown };
-        for tag in policy.tags.iter() {
-            parts.remove(&shared.tag_key(tag));
+    pub(super) fn finish(&self) -> Inherited {
+        match self.found.lock().take() {
+            None => Inherited::Unknown,
+            Some((parts, _)) if self.form == Form::Stamps => parts.into(),
+            Some((_, names)) => names.into(),
         }
-        parts.into()
+    }
+}
+
+/// Of two stamps of one tag the first stays, because the value holds data from that time.
+fn with_stamps(mut parts: Parts, more: &Parts) -> Option<Parts> {
+    for (key, stamp) in more {
+        parts.entry(key.clone()).or_insert(*stamp);
+    }
+    (parts.len() <= PARTS_MAX && more.keys().all(|it| it.len() <= KEY_BYTES_MAX)).then_some(parts)
+}
+
+/// An invalidation deletes a tag's stamp before it invalidates its name, so the name can stand for the stamp.
+fn with_names(mut names: Names, more: &Inherited) -> Option<Names> {
+    names.extend(more.names().cloned());
+    for key in more.keys() {
+        names.insert(tag_names::of_stamp(key)?);
+    }
+    Some(names)
+}
+
+impl<V> Shared<V> {
+    /// If a loader is calling, gives it these keys and the policy's tags, and returns it. That precedes the read, because even a
+    /// miss or an error may shape the outer value.
+    pub(super) async fn bequeath(
+        &self,
+        keys: &[impl AsRef<[u8]>],
+        policy: &Policy,
+    ) -> Option<Arc<Inheritance>> {
+        let heir = heir(self)?;
+        if heir.form == Form::Stamps {
+            let keys = policy.tags.iter().map(|tag| self.tag_key(tag));
+            let parts =
+                |all: Vec<_>| keys.zip(all).map(|(key, (_, it))| (key, it)).collect::<Parts>();
+            heir.add(&self.stamps(policy).await.map_or(Inherited::Unknown, |it| parts(it).into()));
+            return Some(heir);
+        }
+        heir.add(&self.names(policy).map_or(Inherited::Unknown, Inherited::from));
+        for page in keys.chunks(PAGE).filter(|_| heir.form == Form::Names) {
+            let page: Vec<&[u8]> = page.iter().map(AsRef::as_ref).collect();
+            let replies = join_all(page.iter().map(|key| self.store.announce_part(key))).await;
+            for (key, further) in page.into_iter().zip(replies) {
+                let name = Bytes::copy_from_slice(tag_names::of_key(key));
+                let names = further.map(|it| it.into_iter().chain([name]).collect::<Names>());
+                heir.add(&names.map_or(Inherited::Unknown, Inherited::from));
+            }
+        }
+        Some(heir)
     }
 }

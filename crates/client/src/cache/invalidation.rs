@@ -16,7 +16,7 @@ use crate::routing::Join;
 use super::change::Change;
 use super::entry::{Head, Kind};
 use super::store::{Store, is_lacking};
-use super::tag_names::{NAME_BYTES_MAX, family};
+use super::tag_names::{self, NAME_BYTES_MAX, family};
 
 /// Whether a key belongs to a write-behind queue of the Python or Node library, whose writes the database lacks.
 fn is_write_queue(key: &[u8]) -> bool {
@@ -126,7 +126,7 @@ impl Store {
         deleted.map(|_| ())
     }
 
-    /// Tells the servers that the source of keys has changed, so that the entries which CACHE.SET has built from them go too.
+    /// Tells the servers that the source of keys has changed, so that the entries which were built from them go too.
     pub(super) async fn announce(&self, keys: &[impl AsRef<[u8]>], fate: Fate) -> Result<()> {
         let (mut unannounced, mut outcome) = (Vec::new(), Ok(()));
         for page in keys.chunks(PAGE) {
@@ -134,6 +134,7 @@ impl Store {
             let replies = join_all(page.iter().map(|key| self.announce_one(key, fate))).await;
             for (key, reply) in page.into_iter().zip(replies) {
                 self.forget(key);
+                self.forget_name(key);
                 match reply {
                     Ok(false) if fate == Fate::Deleted => unannounced.push(key),
                     Ok(_) => {}
@@ -157,14 +158,16 @@ impl Store {
         }
     }
 
-    /// Deletes the entries that CACHE.SET has stored with a tag. A user may have the right to only its first name.
+    /// Deletes the entries that the server has indexed under a tag. A user may have the right to only its first name.
     pub(super) async fn invalidate_indexed(&self, names: &[String]) -> Result<()> {
-        match (self.invalidate_names(names).await, names.split_first()) {
+        let outcome = match (self.invalidate_names(names).await, names.split_first()) {
             (Err(error), Some((own, [_, ..]))) if error.has_code("NOPERM") => {
                 self.invalidate_names(std::slice::from_ref(own)).await
             }
             (outcome, _) => outcome,
-        }
+        };
+        names.iter().for_each(|name| self.forget_name(name.as_bytes()));
+        outcome
     }
 
     /// Stamps must keep working where the servers lack the command.
@@ -186,7 +189,7 @@ impl Store {
                 Ok(())
             }
             Err(error) if error.has_code("MIXED") => {
-                tracing::warn!(%error, "entries that CACHE.SET has tagged were not invalidated");
+                tracing::warn!(%error, "entries with indexed tags were not invalidated");
                 Ok(())
             }
             outcome => outcome.map(drop),
@@ -239,6 +242,12 @@ impl Store {
         }
     }
 
+    /// The same for the entries that have a tag, or were built from a key.
+    fn forget_name(&self, name: &[u8]) {
+        self.forget(tag_names::of_key(name));
+        self.forget(family(name));
+    }
+
     /// Tries everything in the backlog once.
     async fn repeat_backlog(&self) {
         let backlog = &self.client.inner.backlog;
@@ -252,6 +261,7 @@ impl Store {
         }
         // A sweep scans every primary, which is wasted while one of them is away.
         if !failed {
+            backlog.list_named();
             for (prefix, slots) in backlog.slots() {
                 self.repeat_slots(&prefix, &slots).await;
             }

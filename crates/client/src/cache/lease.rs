@@ -157,12 +157,12 @@ impl Store {
         lease: Held<'_>,
         entry: &[u8],
         ttl: u64,
-        holdoff: &[Vec<u8>],
+        ticket: &[Vec<u8>],
     ) -> Result<Changed> {
         if entry.len() >= LARGE {
             self.renew(lease, LEASE + self.patience_for(entry.len())).await;
         }
-        self.change(lease.key, &Change::Fill { entry, token: lease.token, ttl, holdoff }).await
+        self.change(lease.key, &Change::Fill { entry, token: lease.token, ttl, ticket }).await
     }
 
     /// Lets others try: at once where there is nothing to serve, else after `pause`.

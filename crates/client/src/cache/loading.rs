@@ -11,9 +11,11 @@ use tokio::time::{sleep, timeout};
 use crate::error::Error;
 use crate::join::{beside, either};
 
+use super::basis::Basis;
 use super::change::Changed;
-use super::entry::{TagStamp, millis};
+use super::entry::millis;
 use super::flight::{Crowd, Flight, Outcome, State};
+use super::inheritance::Form;
 use super::lease::{FAILED_PAUSE, Held, Holder};
 use super::parts::Inherited;
 use super::policy::Policy;
@@ -71,7 +73,7 @@ impl<V: Cached> Cache<V> {
     {
         let (shared, key) = (&*self.shared, key.as_ref());
         if let Some(found) = self.queued(key, policy) {
-            self.bequeath_tags(policy).await;
+            shared.bequeath(&[shared.key(key, 0)], &shared.policy_of(key, policy)).await;
             return Ok(found);
         }
         let client = &shared.store.client.inner;
@@ -86,6 +88,7 @@ impl<V: Cached> Cache<V> {
         if let Some(found) = self.near_hit(&whole, policy) {
             return Ok(found);
         }
+        let policy = &*shared.policy_of(key, policy);
         if copy == 0 {
             return self.fetch_one(whole, policy, load).await;
         }
@@ -95,7 +98,7 @@ impl<V: Cached> Cache<V> {
             let found = cache.fetch_one(first, &inner_policy, load).await?;
             let ttl = found.fresh_for.min(cache.shared.copy_ttl);
             let ttl = Some(ttl.max(Duration::from_millis(1)));
-            Ok::<_, CacheError>(Loaded { value: found.value, version: found.version, ttl })
+            Ok::<_, CacheError>(Loaded { version: found.version, ttl, ..Loaded::of(found.value) })
         };
         self.fetch_one(whole, &policy.clone().for_copies(), from_first).await
     }
@@ -117,7 +120,8 @@ impl<V: Cached> Cache<V> {
         let shared = &*self.shared;
         let max_stale = millis(policy.near?);
         // Before the lookup: a repeated invalidation ends the near entry first, and leaves the backlog afterwards.
-        if shared.is_invalidated(key, policy) || is_in_loader() {
+        let may_be_listed = shared.store.client.inner.backlog.is_used() && shared.declares_tags();
+        if may_be_listed || shared.is_invalidated(key, policy) || is_in_loader() {
             return None;
         }
         let kept = shared.near.get(&shared.store.client.inner, key, max_stale)?;
@@ -140,10 +144,10 @@ impl<V: Cached> Cache<V> {
         E: Into<Box<dyn StdError + Send + Sync>> + Send + 'static,
     {
         let fetch = async {
-            let heir = self.bequeath_tags(policy).await;
+            let heir = self.shared.bequeath(&[&key], policy).await;
             let found = self.fetch_in_time(&key, policy, load).await?;
             if let Some(heir) = heir {
-                heir.add(found.inherited.parts());
+                heir.add(&found.inherited);
             }
             Ok(found)
         };
@@ -337,7 +341,10 @@ impl<V: Cached> Load<V> {
                 sleep(GATHER).await;
                 self.begin(true);
                 let started = Instant::now();
-                match beside(self.load(load), self.watch(None)).await {
+                let shared = &self.cache.shared;
+                let has_names =
+                    self.wait.may_name(shared) && shared.store.may_have_tickets(&crowd.key);
+                match beside(self.load(load, self.policy.form(has_names)), self.watch(None)).await {
                     Ok(done) => Outcome { result: Ok(done.found), as_of: started },
                     Err(error) => self.failed(error, started),
                 }
@@ -403,11 +410,12 @@ impl<V: Cached> Load<V> {
     {
         let shared = &self.cache.shared;
         // A tag that changes during the load ends what is loaded.
-        let stamps = shared.stamps(&self.policy).await;
+        let basis = shared.basis(lease.key, &self.policy, self.wait.may_name(shared)).await;
+        let form = basis.as_ref().map_or(Form::Stamps, |it| it.form(&self.policy));
         let started = Instant::now();
-        match (beside(self.load(load), self.watch(Some(lease.token))).await, stamps) {
-            (Ok(done), Ok(stamps)) if done.encoded.is_wanted(&self.policy) => {
-                let current = self.store(lease, done.encoded, stamps, done.took).await;
+        match (beside(self.load(load, form), self.watch(Some(lease.token))).await, basis) {
+            (Ok(done), Ok(basis)) if done.encoded.is_wanted(&self.policy) => {
+                let current = self.store(lease, done.encoded, &basis, done.took).await;
                 if current.is_none() {
                     self.crowd.note_voided();
                 }
@@ -492,6 +500,7 @@ impl<V: Cached> Load<V> {
     async fn load<F, L, E>(
         &self,
         load: impl FnOnce() -> F + Send + 'static,
+        form: Form,
     ) -> Result<Finished<V>, CacheError>
     where
         F: Future<Output = Result<L, E>> + Send + 'static,
@@ -503,17 +512,14 @@ impl<V: Cached> Load<V> {
         let left = self.policy.timeout.mul_f64(0.9).saturating_sub(self.wait.began.elapsed());
         let task = async move { load().await.map(Into::into).map_err(|error| error.into()) };
         let keys = [self.crowd.key.to_vec()].into();
-        let outer = self.wait.load_of(&self.cache.shared, keys, self.permit.clone());
+        let outer = self.wait.load_of(&self.cache.shared, keys, self.permit.clone(), form);
         let inheritance = outer.inheritance.clone();
         let (started, mut task) = (Instant::now(), AbortOnDrop(outer.spawn(task)));
         let Ok(loaded) = timeout(left, &mut task.0).await else {
             return Err(CacheError::Timeout(self.policy.timeout));
         };
         let loaded: Loaded<V> = loaded.map_err(panicked)?.map_err(loader_error)?;
-        let (found, took) = (
-            self.fetched(&loaded, inheritance.finish(&self.cache.shared, &self.policy)),
-            started.elapsed(),
-        );
+        let (found, took) = (self.fetched(&loaded, inheritance.finish()), started.elapsed());
         let encode = move |cache: &Cache<V>, policy: &Policy| cache.encode(&loaded, policy);
         let mut encoded = self.cache.aside(&self.policy, encode).await??;
         encoded.inherited = found.inherited.clone();
@@ -525,13 +531,12 @@ impl<V: Cached> Load<V> {
         &self,
         lease: Held<'_>,
         encoded: Encoded,
-        stamps: Vec<TagStamp>,
+        basis: &Basis,
         load_time: Duration,
     ) -> Option<Instant> {
         let (shared, policy) = (&self.cache.shared, &self.policy);
-        let inherited = encoded.inherited.clone();
-        let (entry, ttl) = match self.cache.entry(encoded, policy, stamps.clone(), load_time).await
-        {
+        let (inherited, age) = (encoded.inherited.clone(), encoded.age);
+        let (entry, ttl) = match self.cache.entry(encoded, policy, basis, load_time).await {
             Ok(entry) => entry,
             Err(error) => {
                 tracing::warn!(%error, cache = &*shared.name, "cannot store a value");
@@ -544,14 +549,17 @@ impl<V: Cached> Load<V> {
         // this load may know of either.
         let checked = Instant::now();
         if shared.is_invalidated(lease.key, policy)
-            || shared.stamps(policy).await.ok() != Some(stamps)
+            || matches!(basis, Basis::Stamps(old) if shared.stamps(policy).await.ok().as_ref() != Some(old))
             || !self.cache.is_intact(&inherited, policy).await
         {
             shared.counters.superseded.add(1);
             shared.store.release(lease, Duration::ZERO).await;
             return None;
         }
-        self.cache.fill(lease, &entry, ttl, policy).await.then_some(checked)
+        self.cache
+            .fill(lease, &entry, ttl, &basis.options(age, policy.holdoff))
+            .await
+            .then_some(checked)
     }
 
     fn fetched(&self, loaded: &Loaded<V>, inherited: Inherited) -> Fetched<V> {

@@ -2,6 +2,7 @@
 //!
 #![doc = include_str!("../../docs/patterns.md")]
 
+mod basis;
 mod batch;
 mod breaker;
 mod change;
@@ -29,9 +30,10 @@ mod waiting;
 mod write_behind;
 mod writing;
 
+use std::borrow::Cow;
 use std::error::Error as StdError;
 use std::fmt;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -86,6 +88,15 @@ struct Shared<V> {
     tag_scope: Box<str>,
     /// The wider scope in which the server's tags are invalidated too.
     shared_scope: Option<Box<str>>,
+    policy: Policy,
+    key_tags: Option<KeyTags>,
+    /// It has stored or read an entry whose tags the server indexes.
+    has_names: AtomicBool,
+    /// The last entry with tags had stamps, so the next read asks for those at once.
+    expects_stamps: AtomicBool,
+    /// When the servers are next asked whether they invalidate names, and until when they count as refusing it, by `clock`.
+    next_probe: AtomicU64,
+    unindexed_until: AtomicU64,
     copies: u32,
     copy_ttl: Duration,
     encoding: Encoding<V>,
@@ -97,6 +108,18 @@ struct Shared<V> {
     /// Writes that the database has yet to get.
     queued: OnceLock<Arc<Pending<V>>>,
     counters: CacheCounters,
+}
+
+/// Gives the tags of a key.
+#[derive(Clone)]
+struct KeyTags(Arc<TagsOfKey>);
+
+type TagsOfKey = dyn Fn(&str) -> Vec<String> + Send + Sync;
+
+impl fmt::Debug for KeyTags {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("KeyTags")
+    }
 }
 
 /// A type that can be cached.
@@ -111,6 +134,8 @@ pub struct CacheOptions<V> {
     name: Box<str>,
     tag_scope: Box<str>,
     shared_scope: Option<Box<str>>,
+    policy: Policy,
+    key_tags: Option<KeyTags>,
     copies: u32,
     copy_ttl: Duration,
     near_bytes: usize,
@@ -128,6 +153,8 @@ impl<V: Cached> CacheOptions<V> {
             name: name.into(),
             tag_scope: name.into(),
             shared_scope: Some(tag_names::shared_scope(name).into()),
+            policy: Policy::new(Duration::from_secs(300)),
+            key_tags: None,
             copies: 1,
             copy_ttl: Duration::from_secs(1),
             near_bytes: 64 << 20,
@@ -137,6 +164,19 @@ impl<V: Cached> CacheOptions<V> {
             on_event: None,
             encoding: Encoding(None),
         }
+    }
+
+    /// Declares how this kind of value is cached. [`Cache::policy`] returns it for the calls. Its tags also apply to calls with
+    /// another policy. Default: a TTL of five minutes.
+    pub fn policy(mut self, policy: Policy) -> Self {
+        self.policy = policy;
+        self
+    }
+
+    /// Gives each key tags of its own. Every way to store gets them: loads, batches, `warm`, `put`, write-through and write-behind.
+    pub fn tags(mut self, of_key: impl Fn(&str) -> Vec<String> + Send + Sync + 'static) -> Self {
+        self.key_tags = Some(KeyTags(Arc::new(of_key)));
+        self
     }
 
     /// Spreads each key over so many copies on different nodes, for few but very hot keys; each reader takes any
@@ -153,8 +193,8 @@ impl<V: Cached> CacheOptions<V> {
         self
     }
 
-    /// Shares tags among all caches with this scope: [`Cache::invalidate_tag`] on one of them ends the tagged values of
-    /// all. Default: the name of the cache.
+    /// Shares tags with the caches of this scope, and with no others. By default on Larder, a cache named `shop:user` shares them
+    /// with `shop` and `shop:...`, and one without a colon with all such caches of the database. On other servers it shares none.
     pub fn tag_scope(mut self, scope: &str) -> Self {
         self.tag_scope = scope.into();
         self.shared_scope = None;
@@ -206,6 +246,12 @@ impl<V: Cached> CacheOptions<V> {
             name: self.name,
             tag_scope: self.tag_scope,
             shared_scope: self.shared_scope,
+            policy: self.policy,
+            key_tags: self.key_tags,
+            has_names: AtomicBool::new(false),
+            expects_stamps: AtomicBool::new(false),
+            next_probe: AtomicU64::new(0),
+            unindexed_until: AtomicU64::new(0),
             copies: self.copies,
             copy_ttl: self.copy_ttl,
             encoding: self.encoding,
@@ -234,6 +280,7 @@ pub struct Loaded<V> {
     value: Option<Arc<V>>,
     version: u64,
     ttl: Option<Duration>,
+    age: Duration,
 }
 
 impl<V> Loaded<V> {
@@ -249,17 +296,28 @@ impl<V> Loaded<V> {
         self.ttl = Some(bounded(ttl));
         self
     }
+
+    /// The data may be this much older than the load, as in an open transaction or on a standby that lags. Larder then refuses
+    /// the value if it was invalidated within that time. At most an hour.
+    pub fn age(mut self, age: Duration) -> Self {
+        self.age = age.min(policy::LAG_MAX);
+        self
+    }
+
+    fn of(value: Option<Arc<V>>) -> Self {
+        Self { value, version: 0, ttl: None, age: Duration::ZERO }
+    }
 }
 
 impl<V> From<V> for Loaded<V> {
     fn from(value: V) -> Self {
-        Self { value: Some(Arc::new(value)), version: 0, ttl: None }
+        Self::of(Some(Arc::new(value)))
     }
 }
 
 impl<V> From<Option<V>> for Loaded<V> {
     fn from(value: Option<V>) -> Self {
-        Self { value: value.map(Arc::new), version: 0, ttl: None }
+        Self::of(value.map(Arc::new))
     }
 }
 
@@ -391,6 +449,11 @@ impl<V: Cached> Cache<V> {
         CacheOptions::new(name).open(client)
     }
 
+    /// The policy that [`CacheOptions::policy`] has declared.
+    pub fn policy(&self) -> &Policy {
+        &self.shared.policy
+    }
+
     /// What the cache has done so far.
     #[must_use]
     pub fn stats(&self) -> CacheStats {
@@ -399,6 +462,23 @@ impl<V: Cached> Cache<V> {
 }
 
 impl<V> Shared<V> {
+    fn declares_tags(&self) -> bool {
+        self.key_tags.is_some() || !self.policy.tags.is_empty()
+    }
+
+    /// A call's policy with the tags that the cache declares for a key.
+    fn policy_of<'p>(&self, key: &[u8], policy: &'p Policy) -> Cow<'p, Policy> {
+        if !self.declares_tags() {
+            return Cow::Borrowed(policy);
+        }
+        let own = self.key_tags.iter().flat_map(|it| it.0(&String::from_utf8_lossy(key)));
+        let common = policy.tags.iter().chain(&*self.policy.tags).map(ToString::to_string);
+        let mut tags: Vec<String> = common.chain(own).collect();
+        tags.sort_unstable();
+        tags.dedup();
+        Cow::Owned(policy.clone().tags(&tags))
+    }
+
     /// The server's key for the copy `copy` of a key.
     fn key(&self, key: &[u8], copy: u32) -> Vec<u8> {
         let mut whole = Vec::with_capacity(self.name.len() + key.len() + 8);

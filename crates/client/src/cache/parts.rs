@@ -1,12 +1,17 @@
-//! The tags that a value inherits from the cached values that its loader reads. Knows no value types.
+//! What a value depends on besides its own key: its tags, and the cached values that its loader has read. Knows no value types.
 //!
-//! Each is the key of a tag's stamp, with the stamp from before that read. The value is current while all stamps are.
+//! Larder indexes *names*, and deletes the entry when one is invalidated. On other servers each tag has a *stamp* in a key of its
+//! own, and the value is current while all stamps are as they were before its load.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 /// The stamps of inherited tags by their keys.
 pub(super) type Parts = BTreeMap<Vec<u8>, u64>;
+/// Tags with their scopes, and the keys of parts.
+pub(super) type Names = BTreeSet<Bytes>;
 
 /// The inherited tags of a value.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -14,6 +19,8 @@ pub(super) enum Inherited {
     #[default]
     Nothing,
     Known(Arc<Parts>),
+    /// The server indexes them. Those of an entry include its own tags.
+    Named(Arc<Names>),
     /// They are too many, or a stamp is missing. Neither this value nor one that is built from it may be stored.
     Unknown,
 }
@@ -24,14 +31,25 @@ impl From<Parts> for Inherited {
     }
 }
 
+impl From<Names> for Inherited {
+    fn from(names: Names) -> Self {
+        if names.is_empty() { Self::Nothing } else { Self::Named(Arc::new(names)) }
+    }
+}
+
 impl Inherited {
     pub(super) fn parts(&self) -> Option<&Parts> {
         static NONE: Parts = Parts::new();
         match self {
             Self::Nothing => Some(&NONE),
             Self::Known(parts) => Some(parts),
-            Self::Unknown => None,
+            Self::Named(_) | Self::Unknown => None,
         }
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &Bytes> {
+        let names = if let Self::Named(names) = self { Some(&**names) } else { None };
+        names.into_iter().flatten()
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &Vec<u8>> {

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use crate::bounds::{bounded, fraction};
 
+use super::inheritance::Form;
+
 /// The default of [`Policy::max_wait`].
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(2);
 const HOLDOFF: Duration = Duration::from_secs(5);
-const HOLDOFF_MAX: Duration = Duration::from_secs(3600);
+pub(super) const LAG_MAX: Duration = Duration::from_secs(3600);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How to cache: how long a value counts as fresh, what may be served after that, and who loads it.
@@ -46,6 +48,7 @@ pub struct Policy {
     has_timeout: bool,
     max_wait: Option<Duration>,
     pub(super) max_lag: Option<Duration>,
+    is_for_copies: bool,
 }
 
 /// How large values are compressed.
@@ -86,13 +89,14 @@ impl Policy {
             has_timeout: false,
             max_wait: None,
             max_lag: None,
+            is_for_copies: false,
         }
     }
 
-    /// On Larder, a value whose load begins within this time after an invalidation of its key or of one of its own tags is cached
+    /// On Larder, a value whose load begins within this time after an invalidation of its key, a tag or a part is cached
     /// only until that time ends, because the commit may come late. Default: five seconds, and at most an hour.
     pub fn holdoff(mut self, time: Duration) -> Self {
-        self.holdoff = time.min(HOLDOFF_MAX);
+        self.holdoff = time.min(LAG_MAX);
         self
     }
 
@@ -136,8 +140,8 @@ impl Policy {
     }
 
     /// Ties values to tags; [`Cache::invalidate_tag`](super::Cache::invalidate_tag) ends all of a tag at once.
-    /// All readers of a key must name the same tags. A tag belongs to one cache, unless several caches share a
-    /// [`tag_scope`](super::CacheOptions::tag_scope).
+    /// An entry that lacks one of its reader's tags is loaded again. [`CacheOptions::tags`](super::CacheOptions::tags) gives each
+    /// key tags of its own.
     pub fn tags<T: AsRef<str>>(mut self, tags: &[T]) -> Self {
         self.tags = tags.iter().map(|tag| tag.as_ref().into()).collect();
         self
@@ -193,6 +197,16 @@ impl Policy {
     /// For copies of a hot key: the first one is served stale, its copies are not, lest they outlive it.
     pub(super) fn for_copies(mut self) -> Self {
         (self.revalidate, self.on_error, self.jitter) = (Duration::ZERO, Duration::ZERO, 0.0);
+        self.is_for_copies = true;
         self
+    }
+
+    /// What a load under this policy inherits.
+    pub(super) fn form(&self, has_names: bool) -> Form {
+        match (has_names, self.is_for_copies) {
+            (false, _) => Form::Stamps,
+            (true, false) => Form::Names,
+            (true, true) => Form::NamesOfCopy,
+        }
     }
 }

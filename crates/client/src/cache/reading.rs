@@ -1,6 +1,6 @@
 //! What an entry on the server is worth to a caller now.
 
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,10 +12,10 @@ use crate::replicas::clock;
 use crate::value::Value;
 
 use super::entry::{Entry, FAILED, Kind, TagStamp, millis, name_hash, now, unpack};
-use super::inheritance::Inheritance;
+use super::inheritance::Form;
 use super::lease::Holder;
 use super::near::Kept;
-use super::parts::{Inherited, Parts};
+use super::parts::{Inherited, Names};
 use super::policy::Policy;
 use super::tracking::{Guard, Tracker};
 use super::waiting::{heir, is_in_loader};
@@ -99,14 +99,15 @@ impl<V: Cached> Cache<V> {
             );
             return Seen::nothing(true, true);
         }
-        let tags = policy.tags.iter().map(|tag| shared.tag_key(tag));
-        let keys = std::iter::once(key.to_vec()).chain(tags).collect();
-        let Answer { values, mut guards } = self.ask(keys, policy, exact).await;
+        let tags = || policy.tags.iter().map(|tag| shared.tag_key(tag));
+        let expects_stamps = shared.expects_stamps.load(Ordering::Relaxed);
+        let keys = std::iter::once(key.to_vec()).chain(tags().take_while(|_| expects_stamps));
+        let Answer { values, mut guards } = self.ask(keys.collect(), policy, exact).await;
         let mut values = values.into_iter();
         let entry = values.next().unwrap_or(Ok(Value::Null));
         let stamps: Result<Vec<Option<u64>>> = values.map(|stamp| stamp?.into()).collect();
         let entry = entry.and_then(|value| value.into::<Option<Bytes>>());
-        let (bytes, stamps) = match entry.and_then(|entry| Ok((entry, stamps?))) {
+        let (bytes, mut stamps) = match entry.and_then(|entry| Ok((entry, stamps?))) {
             Ok((Some(bytes), stamps)) => (bytes, stamps),
             Ok((None, _)) => return Seen::nothing(false, false),
             Err(error) => {
@@ -123,31 +124,33 @@ impl<V: Cached> Cache<V> {
             );
             return Seen::nothing(true, true);
         };
-        if entry.names.iter().any(|name| shared.is_name_invalidated(name))
-            || shared.is_part_invalidated(&entry.inherited)
-        {
+        if shared.is_part_invalidated(&entry.inherited) {
             return Seen::nothing(true, true);
         }
-        let current = policy.tags.iter().zip(stamps).all(|(tag, stamp)| {
-            stamp.is_some_and(|stamp| entry.tags.contains(&(name_hash(tag), stamp)))
-                || entry.names.contains(&Bytes::from(shared.tag_name(tag)))
-        });
-        // A loader replaces an entry whose tags it could not inherit.
-        let current = current && (entry.names.is_empty() || heir(shared).is_none());
-        let current =
-            current && self.are_current(&entry.inherited, policy, exact, &mut guards).await;
-        let mut seen = self.judge(&entry, policy, current).await;
-        // `invalidate_tag` reaches the near cache at once only through the tags of the policy.
-        let is_own = |name: &Bytes| {
-            policy.tags.iter().flat_map(|tag| shared.tag_names(tag)).any(|it| *name == it)
+        let current = if let Inherited::Named(names) = &entry.inherited {
+            shared.note_named();
+            shared.expect_stamps(false);
+            shared.guard_names(names, &mut guards);
+            // A loader replaces an entry whose tags it could not inherit.
+            policy.tags.iter().all(|tag| names.contains(shared.tag_name(tag).as_bytes()))
+                && heir(shared).is_none_or(|it| it.form != Form::Stamps)
+        } else {
+            if !expects_stamps && !policy.tags.is_empty() && !entry.tags.is_empty() {
+                shared.expect_stamps(true);
+                stamps = self.read_stamps(tags().collect(), policy, exact, &mut guards).await;
+            }
+            let mut stamps = stamps.into_iter();
+            policy.tags.iter().all(|tag| {
+                let stamp = stamps.next().flatten();
+                stamp.is_some_and(|stamp| entry.tags.contains(&(name_hash(tag), stamp)))
+            }) && self.are_current(&entry.inherited, policy, exact, &mut guards).await
         };
-        if !guards.is_empty() && entry.names.iter().all(is_own) {
-            self.keep(key, policy, &mut seen, guards, bytes.len());
-        }
+        let mut seen = self.judge(&entry, policy, current).await;
+        self.keep(key, policy, &mut seen, guards, bytes.len());
         seen
     }
 
-    /// Whether inherited tags still have their stamps. The value can be kept near only with a guard for each.
+    /// Whether inherited tags still have their stamps.
     async fn are_current(
         &self,
         inherited: &Inherited,
@@ -156,31 +159,31 @@ impl<V: Cached> Cache<V> {
         guards: &mut Vec<Guard>,
     ) -> bool {
         let Inherited::Known(parts) = inherited else { return true };
-        let answer = self.ask(parts.keys().cloned().collect(), policy, exact).await;
+        let stamps = self.read_stamps(parts.keys().cloned().collect(), policy, exact, guards).await;
+        stamps.into_iter().eq(parts.values().copied().map(Some))
+    }
+
+    /// The value can be kept near only with a guard for each of its stamps.
+    async fn read_stamps(
+        &self,
+        keys: Vec<Vec<u8>>,
+        policy: &Policy,
+        exact: bool,
+        guards: &mut Vec<Guard>,
+    ) -> Vec<Option<u64>> {
+        let answer = self.ask(keys, policy, exact).await;
         if answer.guards.is_empty() {
             guards.clear();
         } else if !guards.is_empty() {
             guards.extend(answer.guards);
         }
-        let stamps = answer.values.into_iter().map(|it| it.ok()?.into::<Option<u64>>().ok()?);
-        stamps.eq(parts.values().copied().map(Some))
+        answer.values.into_iter().map(|it| it.ok()?.into::<Option<u64>>().ok()?).collect()
     }
 
     /// Whether a loaded value's inherited tags are as they were when its loader read them.
     pub(super) async fn is_intact(&self, inherited: &Inherited, policy: &Policy) -> bool {
         !self.shared.is_part_invalidated(inherited)
             && self.are_current(inherited, policy, true, &mut Vec::new()).await
-    }
-
-    /// If a loader is calling, gives it the policy's tags and returns it. The stamps must be older than the value that is read.
-    pub(super) async fn bequeath_tags(&self, policy: &Policy) -> Option<Arc<Inheritance>> {
-        let (shared, heir) = (&*self.shared, heir(&self.shared)?);
-        let keys = policy.tags.iter().map(|tag| shared.tag_key(tag));
-        let stamps = shared.stamps(policy).await.ok();
-        let parts: Option<Parts> =
-            stamps.map(|all| keys.zip(all).map(|(key, (_, it))| (key, it)).collect());
-        heir.add(parts.as_ref());
-        Some(heir)
     }
 
     /// Reads several keys in one go.
@@ -253,12 +256,7 @@ impl<V: Cached> Cache<V> {
             version: head.version,
             age: Duration::from_millis(now.saturating_sub(head.stored)),
             fresh_for: Duration::from_millis(left),
-            // The tags that CACHE.SET stores have no stamps.
-            inherited: if entry.names.is_empty() {
-                entry.inherited.clone()
-            } else {
-                Inherited::Unknown
-            },
+            inherited: entry.inherited.clone(),
         });
         seen
     }
@@ -335,15 +333,27 @@ impl<V> Shared<V> {
     #[inline]
     pub(super) fn is_part_invalidated(&self, inherited: &Inherited) -> bool {
         let backlog = &self.store.client.inner.backlog;
-        backlog.is_used() && inherited.keys().any(|key| backlog.holds(key))
+        backlog.is_used()
+            && (inherited.keys().any(|key| backlog.holds(key))
+                || inherited.names().any(|name| backlog.holds_name(name)))
     }
 
-    /// The same for a tag or a part that an entry of CACHE.SET names.
-    fn is_name_invalidated(&self, name: &[u8]) -> bool {
-        let backlog = &self.store.client.inner.backlog;
-        let tag = || std::str::from_utf8(name).ok()?.strip_prefix(self.tag_name("").as_str());
-        backlog.is_used()
-            && (backlog.holds(name) || tag().is_some_and(|tag| backlog.holds(&self.tag_key(tag))))
+    fn expect_stamps(&self, yes: bool) {
+        if self.expects_stamps.load(Ordering::Relaxed) != yes {
+            self.expects_stamps.store(yes, Ordering::Relaxed);
+        }
+    }
+
+    /// The server's notice of a deleted entry may come after this process's own invalidation has returned.
+    fn guard_names(&self, names: &Names, guards: &mut Vec<Guard>) {
+        let Some((tracker, entry)) = self.store.client.inner.tracker.get().zip(guards.first())
+        else {
+            return;
+        };
+        match names.iter().map(|name| tracker.guard_name(entry, name)).collect::<Option<Vec<_>>>() {
+            Some(further) => guards.extend(further),
+            None => guards.clear(),
+        }
     }
 
     /// The stamps of the policy's tags, from their primaries. A tag without one gets a new one, which was never used.

@@ -120,18 +120,18 @@ impl Store {
             return self.change_watched(key, change, limit).await;
         }
         let (request, arguments) = change.request();
-        let command = || Command::write(request.command, key).args(&arguments).timeout(limit);
-        let holdoff = change.holdoff();
-        let changed_by_command = match self.change_by_command(key, || command().args(holdoff)).await
-        {
-            // Release 0.8 lacks the option.
-            Err(Error::Server(refusal)) if refusal.text().contains("syntax error") => {
-                self.change_by_command(key, command).await
-            }
-            outcome => outcome,
+        let command = || {
+            Command::write(request.command, key)
+                .args(&arguments)
+                .args(change.ticket())
+                .timeout(limit)
         };
-        if let Some(changed) = changed_by_command? {
-            return Ok(changed);
+        match self.change_by_command(key, command).await {
+            Ok(Some(changed)) => return Ok(changed),
+            Ok(None) if change.ticket().is_empty() => {}
+            // Another kind of server has taken the key over since the ticket, and cannot check it.
+            Ok(None) => return Ok(Changed::No),
+            Err(error) => return Err(error),
         }
         if !self.scriptless.load(Ordering::Relaxed) {
             match changed(request.script.run_within(&self.client, &[key], &arguments, limit).await)
@@ -202,7 +202,7 @@ impl Store {
     }
 
     /// The server that has a slot, as far as is known.
-    fn server(&self, slot: Option<Slot>) -> Option<Arc<Node>> {
+    pub(super) fn server(&self, slot: Option<Slot>) -> Option<Arc<Node>> {
         let map = self.client.inner.topology.load();
         map.shard(slot, 0).map(|shard| shard.primary.clone())
     }
@@ -324,7 +324,7 @@ fn changed(reply: Result<i64>) -> Result<Changed> {
 pub(super) fn is_lacking(error: &Error) -> bool {
     let Error::Server(refusal) = error else { return false };
     (refusal.code() == "NOPERM" && !refusal.text().contains("to access"))
-        || refusal.text().contains("unknown command")
+        || ["unknown command", "unsupported command"].iter().any(|it| refusal.text().contains(it))
 }
 
 /// A TTL in milliseconds, at least one.

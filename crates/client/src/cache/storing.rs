@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::error::Result as StoreResult;
+use crate::error::{Error, Result as StoreResult};
 
+use super::basis::Basis;
 use super::change::Changed;
-use super::entry::{Entry, Head, Kind, TagStamp, millis, now, pack};
+use super::entry::{Entry, Head, Kind, millis, now, pack};
 use super::lease::{FAILED_PAUSE, Held};
 use super::parts::Inherited;
 use super::policy::Policy;
@@ -23,6 +24,7 @@ pub(super) struct Encoded {
     packing: u8,
     version: u64,
     ttl: Option<Duration>,
+    pub(super) age: Duration,
     pub(super) inherited: Inherited,
 }
 
@@ -45,6 +47,7 @@ impl<V: Cached> Cache<V> {
             packing: 0,
             version: loaded.version,
             ttl: loaded.ttl,
+            age: loaded.age,
             inherited: Inherited::Nothing,
         };
         if let Some(value) = &loaded.value {
@@ -72,9 +75,18 @@ impl<V: Cached> Cache<V> {
         &self,
         encoded: Encoded,
         policy: &Policy,
-        tags: Vec<TagStamp>,
+        basis: &Basis,
         load_time: Duration,
     ) -> StoreResult<(Vec<u8>, u64)> {
+        let (tags, inherited) = match basis {
+            Basis::Stamps(stamps) => (stamps.clone(), self.without_own(encoded.inherited, policy)),
+            Basis::Ticket(_) => {
+                match self.shared.names_to_store(policy, &encoded.inherited).await {
+                    Some(names) => (Vec::new(), names.into()),
+                    None => return Err(Error::usage("the server cannot index the value's tags")),
+                }
+            }
+        };
         let fresh = match (&encoded.body, encoded.ttl, policy.absent) {
             (_, Some(ttl), _) | (None, None, Some(ttl)) => ttl,
             _ => policy.ttl,
@@ -98,20 +110,17 @@ impl<V: Cached> Cache<V> {
                 Err(error) => return Err(error),
             }
         }
-        Ok((
-            Entry { head, tags, inherited: encoded.inherited, names: Vec::new(), body }.encode(),
-            ttl,
-        ))
+        Ok((Entry { head, tags, inherited, body }.encode(), ttl))
     }
 
-    /// The arguments with which the server shortens a value that was loaded soon after an invalidation.
-    fn holdoff(&self, policy: &Policy) -> Vec<Vec<u8>> {
-        if policy.holdoff.is_zero() {
-            return Vec::new();
+    /// Leaves out the stamps of the policy's own tags, which are older and are checked anyway.
+    fn without_own(&self, inherited: Inherited, policy: &Policy) -> Inherited {
+        let Inherited::Known(parts) = inherited else { return inherited };
+        let mut parts = Arc::unwrap_or_clone(parts);
+        for tag in policy.tags.iter() {
+            parts.remove(&self.shared.tag_key(tag));
         }
-        let option = ["HOLDOFF".to_owned(), millis(policy.holdoff).to_string()];
-        let tags = policy.tags.iter().map(|tag| self.shared.tag_name(tag));
-        option.into_iter().chain(tags).map(String::into_bytes).collect()
+        parts.into()
     }
 
     /// Stores a loaded entry under its lease, and counts the outcome. Tells whether it was stored.
@@ -120,10 +129,10 @@ impl<V: Cached> Cache<V> {
         lease: Held<'_>,
         entry: &[u8],
         ttl: u64,
-        policy: &Policy,
+        ticket: &[Vec<u8>],
     ) -> bool {
         let counters = &self.shared.counters;
-        match self.shared.store.fill(lease, entry, ttl, &self.holdoff(policy)).await {
+        match self.shared.store.fill(lease, entry, ttl, ticket).await {
             Ok(Changed::Yes) => return true,
             Ok(Changed::No | Changed::Foreign) => {
                 counters.superseded.add(1);

@@ -34,6 +34,8 @@ pub(crate) struct Tracker {
     lines: Mutex<HashMap<Arc<str>, Line>>,
     /// The strictest bound that any cache asked for, in milliseconds.
     strictest: AtomicU64,
+    /// Counts the calls of `forget`.
+    forgotten: AtomicU64,
 }
 
 struct Groups {
@@ -78,6 +80,8 @@ pub(super) struct Guard {
     slot: usize,
     slot_changes: u32,
     life: Arc<Life>,
+    /// The tracker's count before the read.
+    forgotten: u64,
 }
 
 impl Guard {
@@ -103,6 +107,7 @@ impl Tracker {
             groups: Arc::new(groups),
             lines: Mutex::default(),
             strictest: AtomicU64::new(u64::MAX),
+            forgotten: AtomicU64::new(0),
         }
     }
 
@@ -124,7 +129,7 @@ impl Tracker {
         let line = self.line(client, &node)?;
         let group = self.groups.of(key);
         let changes = self.groups.changes.get(group)?.load(Ordering::Acquire);
-        let sent = clock();
+        let (sent, forgotten) = (clock(), self.forgotten.load(Ordering::SeqCst));
         let deadline = Instant::now() + patience;
         let commands = [&cmd("CLIENT").arg("CACHING").arg("YES"), &Command::read("GET", key)];
         let reply = line.connection.send_all(&commands, deadline).ok()?.await.ok()?;
@@ -139,13 +144,26 @@ impl Tracker {
         line.life.prove(sent);
         line.key.lock().clone_from(&key.to_vec());
         let life = line.life.clone();
-        Some((value, Guard { group, changes, slot: slot.index(), slot_changes, life }))
+        Some((value, Guard { group, changes, slot: slot.index(), slot_changes, life, forgotten }))
+    }
+
+    /// A guard that ends when this process invalidates a name of the entry. `None` if it may have done so since the read.
+    pub(super) fn guard_name(&self, entry: &Guard, name: &[u8]) -> Option<Guard> {
+        let group = self.groups.of(name);
+        let changes = self.groups.changes.get(group)?.load(Ordering::SeqCst);
+        (self.forgotten.load(Ordering::SeqCst) == entry.forgotten).then(|| Guard {
+            group,
+            changes,
+            life: entry.life.clone(),
+            ..*entry
+        })
     }
 
     /// Ends the guards of a key at once, without waiting for the server's notice.
     pub(super) fn forget(&self, key: &[u8]) {
+        self.forgotten.fetch_add(1, Ordering::SeqCst);
         if let Some(changes) = self.groups.changes.get(self.groups.of(key)) {
-            changes.fetch_add(1, Ordering::Release);
+            changes.fetch_add(1, Ordering::SeqCst);
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Shared;
-use super::inheritance::Inheritance;
+use super::inheritance::{Form, Inheritance};
 use super::lease::Holder;
 use super::policy::Policy;
 
@@ -98,12 +98,23 @@ impl Wait {
             .any(|it| it.cache == std::ptr::from_ref(shared).addr() && it.keys.contains(key))
     }
 
+    fn heir<V>(&self, shared: &Shared<V>) -> Option<Arc<Inheritance>> {
+        let inheritance = &self.outer.as_ref()?.inheritance;
+        inheritance.reaches(&shared.store.client).then(|| inheritance.clone())
+    }
+
+    /// A value with stamps can inherit only stamps.
+    pub(super) fn may_name<V>(&self, shared: &Shared<V>) -> bool {
+        self.heir(shared).is_none_or(|it| it.form != Form::Stamps)
+    }
+
     /// Describes the load that ends this wait.
     pub(super) fn load_of<V>(
         &self,
         shared: &Shared<V>,
         keys: HashSet<Vec<u8>>,
         permit: Option<Permit>,
+        form: Form,
     ) -> Outer {
         let before = self.outer.as_ref().map_or(Duration::ZERO, |outer| outer.waited);
         Outer {
@@ -112,7 +123,7 @@ impl Wait {
             keys,
             waited: before + self.began.elapsed(),
             permit: permit.or_else(|| self.outer_permit()),
-            inheritance: Inheritance::new(&shared.store.client),
+            inheritance: Inheritance::new(&shared.store.client, form, self.heir(shared)),
         }
     }
 

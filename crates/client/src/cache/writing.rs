@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::backlog::{Owed, Tombstone};
 use crate::command::{Command, cmd};
 
+use super::basis::Basis;
 use super::change::{Change, Changed};
 use super::entry::{Head, Kind, millis, now};
 use super::invalidation::{Duty, Fate};
@@ -25,23 +26,24 @@ impl<V: Cached> Cache<V> {
         policy: &Policy,
     ) -> Result<Option<Fetched<V>>, CacheError> {
         let whole = self.shared.key(key.as_ref(), 0);
-        let heir = self.bequeath_tags(policy).await;
+        let policy = &*self.shared.policy_of(key.as_ref(), policy);
+        let heir = self.shared.bequeath(&[&whole], policy).await;
         let local = self.queued(key.as_ref(), policy).or_else(|| self.near_hit(&whole, policy));
         if let Some(found) = local {
             return Ok(Some(found));
         }
         let found = self.look(&whole, policy, false).await.found;
         if let Some((heir, found)) = heir.zip(found.as_ref()) {
-            heir.add(found.inherited.parts());
+            heir.add(&found.inherited);
         }
         Ok(found.filter(|found| !found.fresh_for.is_zero()))
     }
 
-    /// Ends what is cached of a key. Call it after the database has changed: once it returns, no value loaded
+    /// Ends what is cached of a key, and on Larder the values whose loaders have read it. Call it after the database has changed: once it returns, no value loaded
     /// before is served or stored, wherever it was loaded. (Near caches and replicas follow within the bounds that
     /// their readers chose.)
     ///
-    /// A plain `DEL name:key` by any other program does the same; [copies](super::CacheOptions::copy_ttl) follow it
+    /// A plain `DEL name:key` by any other program ends the key too, but not those values; [copies](super::CacheOptions::copy_ttl) follow it
     /// within a second.
     ///
     /// After an error the client repeats the invalidation in the background, and until that succeeds it does not serve
@@ -80,9 +82,8 @@ impl<V: Cached> Cache<V> {
         Ok(())
     }
 
-    /// Ends everything that bears a tag, at once: in this cache, and in all that share its
-    /// [`tag_scope`](super::CacheOptions::tag_scope). It also ends the values of Python and Node with that tag, in all caches that
-    /// share their tags with one of this name.
+    /// Ends everything that bears a tag or was built from such a value, at once: in this cache, and in all that
+    /// [share its tags](super::CacheOptions::tag_scope), in any language.
     pub async fn invalidate_tag(&self, tag: &str) -> Result<(), CacheError> {
         let (store, key) = (&self.shared.store, self.shared.tag_key(tag));
         // A tag without a stamp matches no entry. Unlike a new stamp, a deletion also reaches other regions.
@@ -115,13 +116,14 @@ impl<V: Cached> Cache<V> {
         version: u64,
         policy: &Policy,
     ) -> Result<bool, CacheError> {
+        let policy = &*self.shared.policy_of(key, policy);
         // If the new value is not stored, the old one must at least go.
         let tombstone = Tombstone { version, ttl: ttl_millis(policy.ttl) };
         let duty = self.duty(&[key], Some(tombstone));
         let whole = self.shared.key(key, 0);
-        let encoded = self.encode(&Loaded { value: Some(value), version, ttl: None }, policy)?;
-        let stamps = self.shared.stamps(policy).await?;
-        let (entry, ttl) = self.entry(encoded, policy, stamps, Duration::ZERO).await?;
+        let encoded = self.encode(&Loaded::of(Some(value)).version(version), policy)?;
+        let basis = self.basis_of_write(&whole, policy).await?;
+        let (entry, ttl) = self.entry(encoded, policy, &basis, Duration::ZERO).await?;
         let changed = self.shared.store.change(&whole, &Change::Put { entry: &entry, ttl }).await?;
         self.forget(&whole);
         self.shared.store.bury_elsewhere(&whole, tombstone).await?;
@@ -148,10 +150,10 @@ impl<V: Cached> Cache<V> {
         E: Into<Box<dyn StdError + Send + Sync>> + Send + 'static,
     {
         let (store, key, value) = (&self.shared.store, key.as_ref(), Arc::new(value));
-        let loaded = Loaded { value: Some(value.clone()), version: 0, ttl: None };
-        let encoded = self.encode(&loaded, policy)?;
-        let stamps = self.shared.stamps(policy).await?;
-        let whole = self.shared.key(key, 0);
+        let (whole, policy) = (self.shared.key(key, 0), &*self.shared.policy_of(key, policy));
+        let encoded = self.encode(&Loaded::of(Some(value.clone())), policy)?;
+        let basis = self.basis_of_write(&whole, policy).await?;
+        let ticket = basis.options(Duration::ZERO, Duration::ZERO);
         let lease = Held::own(&whole, store.reservation_token());
         self.reserve(lease, policy.timeout * 2).await?;
 
@@ -162,9 +164,9 @@ impl<V: Cached> Cache<V> {
         let outcome = written.map_err(panicked).and_then(|done| done.map_err(loader_error));
         let duty = self.duty(&[key], None);
         let stored = outcome.is_ok()
-            && match self.entry(encoded, policy, stamps, Duration::ZERO).await {
+            && match self.entry(encoded, policy, &basis, Duration::ZERO).await {
                 Ok((entry, ttl)) => {
-                    matches!(store.fill(lease, &entry, ttl, &[]).await, Ok(Changed::Yes))
+                    matches!(store.fill(lease, &entry, ttl, &ticket).await, Ok(Changed::Yes))
                 }
                 Err(_) => false,
             };
@@ -178,6 +180,11 @@ impl<V: Cached> Cache<V> {
         self.delete(&self.shared.copy_keys(key)).await?;
         duty.done();
         outcome
+    }
+
+    /// A written value has no parts, so without tags it needs no request.
+    async fn basis_of_write(&self, whole: &[u8], policy: &Policy) -> Result<Basis, CacheError> {
+        Ok(self.shared.basis(whole, policy, !policy.tags.is_empty()).await?)
     }
 
     /// Puts a lease in the place of whatever a key holds, leases of loaders included.
