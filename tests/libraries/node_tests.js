@@ -15,8 +15,7 @@ const { MemoryClient } = require("../../clients/node/src/testing.js");
 const { createHandler } = require("../../clients/node/src/next");
 
 const client = new Redis(Number(process.env.PORT), "127.0.0.1", { socketTimeout: 120_000 });
-const [policy, patientHandler] = [{ ttl: 600 }, { requestTimeout: 120, onWarning() {} }];
-const patient = { ...patientHandler, holdoff: 3600 };
+const [policy, patient] = [{ ttl: 600 }, { requestTimeout: 120, holdoff: 3600, onWarning() {} }];
 after(() => client.quit());
 
 async function until(condition) {
@@ -379,7 +378,7 @@ function instance(name, build = "one", connection = client, options = {}) {
   mkdirSync(build, { recursive: true });
   const files = { BUILD_ID: "same", "required-server-files.json": { config: { deploymentId: build } }, "prerender-manifest.json": { notFoundRoutes: ["/gone"] } };
   for (const [file, content] of Object.entries(files)) writeFileSync(`${build}/${file}`, JSON.stringify(content));
-  const Handler = createHandler(() => connection, name, { ...patientHandler, maxWait: 0.05, ...options });
+  const Handler = createHandler(() => connection, name, { ...patient, maxWait: 0.05, ...options });
   return [Handler, (_requestHeaders = {}) => new Handler({ serverDistDir: `${build}/server`, _requestHeaders })];
 }
 
@@ -427,6 +426,37 @@ test("data is shared by paths, until the reader's path is revalidated or the rec
     await Handler.updateTags(["/c"]);
     for (const path of ["/a", "/b"]) equal(await new Response((await Handler.get("f", [path])).value).text(), "data");
     await end();
+  }
+});
+
+test("the handler shares its tags with the other caches, also during a render", async () => {
+  const [Handler] = instance("sharing");
+  const other = new Cache(client, "other", { ...patient, ...policy });
+  const store = async (meanwhile) => {
+    await Handler.get("f", []);
+    const entry = { ...result("data"), tags: ["shared"] };
+    await meanwhile();
+    await Handler.set("f", entry);
+    return Boolean(await Handler.get("f", []));
+  };
+  deepEqual([await store(() => other.invalidateTags("shared")), await store(() => {})], [false, true]);
+  await other.invalidateTags("shared");
+  equal(await Handler.get("f", []), undefined);
+  await other.set("k", 1, { tags: ["shared"] });
+  await Handler.updateTags(["shared"]);
+  equal(await other.get("k"), undefined);
+});
+
+test("a render just after a revalidation is due again when the hold-off ends", async () => {
+  for (const [name, profile] of [["heldPath", undefined], ["heldStale", { expire: 600 }]]) {
+    const [Handler] = instance(name, "one", client, { holdoff: 1 });
+    const isFresh = async () => (await Handler.get("f", ["_N_T_/"]))?.revalidate > 0;
+    const began = Date.now();
+    await Handler.updateTags(["_N_T_/"], profile);
+    await isFresh();
+    const isInTime = Date.now() < began + 900;
+    await Handler.set("f", result("before the commit"));
+    if (isInTime) await until(async () => !(await isFresh()));
   }
 });
 
@@ -591,7 +621,7 @@ function builtSite(name, version = "16.5.3") {
     writeFileSync(`${name}/${file}`, content);
   }
   const connection = switchable();
-  const Handler = createHandler(() => connection, name, { ...patientHandler, maxWait: 0.05 });
+  const Handler = createHandler(() => connection, name, { ...patient, maxWait: 0.05 });
   const request = (_requestHeaders = {}) => new Handler({ serverDistDir: `${name}/server`, _requestHeaders });
   return {
     request,

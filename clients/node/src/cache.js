@@ -10,7 +10,7 @@ const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { Keys } = require("./functions.js");
 const { Kinds } = require("./kinds.js");
 const { checkLifetime, timesOf } = require("./lifetime.js");
-const { accepts, handKeys, handTags, handed, outerLoads } = require("./loading.js");
+const { accepts, handKeys, handTags, handed, heirs } = require("./loading.js");
 const { Local, noteInvalidated } = require("./local.js");
 const { Miss, loadAlone } = require("./miss.js");
 const { Names } = require("./names.js");
@@ -513,7 +513,7 @@ class Cache {
   /** @param {string} name @param {Call} [call] */
   #kept(name, call) {
     // A notice may still be on its way, and a loader would store what it builds from the old copy for a whole TTL.
-    if (!this.#local || call?.isWarming || outerLoads().length) return undefined;
+    if (!this.#local || call?.isWarming || heirs().length) return undefined;
     const kept = this.#local.get(name, typeof call?.ttl === "number" ? call.ttl : Infinity);
     if (kept) this.#outage?.keep(name, kept, this.#local.confirmedAt());
     return kept;

@@ -20,15 +20,24 @@ let runningLoads = 0;
 /** The running loads on whose behalf this code runs. */
 const outerLoads = () => context.getStore()?.filter((load) => !load.isDone) ?? [];
 
+/** A bundler may give the application another copy of this module than the handler for Next.js has. */
+const RENDER = Symbol.for("larder-cache.render");
+
+/** The loads, and the render of a framework, into which a cached value goes. @returns {{inherited: {add: (tag: string) => unknown}}[]} */
+function heirs() {
+  const render = /** @type {any} */ (globalThis)[RENDER]?.();
+  return render ? [...outerLoads(), render] : outerLoads();
+}
+
 /** Every value passes here on its way to a caller, which may be building another. @param {Parts} parts @param {Item["entry"]} entry @param {Call} [call] */
 function handed(parts, entry, call) {
-  for (const load of outerLoads()) for (const tag of [...(entry.tags ?? []), ...parts.scoped([...(call?.tags ?? [])])]) load.inherited.add(tag);
+  for (const load of heirs()) for (const tag of [...(entry.tags ?? []), ...parts.scoped([...(call?.tags ?? [])])]) load.inherited.add(tag);
   return entry;
 }
 
 /** Precedes a read, because even a miss or an error may shape the outer value. Returns whether there is one. @param {string[]} names */
 function handKeys(names) {
-  const loads = outerLoads();
+  const loads = heirs();
   for (const load of loads) for (const name of names) load.inherited.add(tagOfKey(name));
   return loads.length > 0;
 }
@@ -38,7 +47,7 @@ function handKeys(names) {
  * @param {Parts} parts @param {readonly string[]} own @param {Iterable<string>} inherited
  */
 function handTags(parts, own, inherited = []) {
-  for (const load of outerLoads()) {
+  for (const load of heirs()) {
     for (const tag of inherited) load.inherited.add(tag);
     try {
       for (const tag of parts.scoped([...own])) load.inherited.add(tag);
@@ -49,7 +58,7 @@ function handTags(parts, own, inherited = []) {
 }
 
 /** Whether a hit that another caller has read is of use. That caller may have given `stale`, or may have needed no tags. @param {Call} call @param {Item["entry"]} entry */
-const accepts = (call, entry) => entry.validAt > call.began && (!entry.isStale || Boolean(call.stale)) && (Boolean(entry.tags) || !outerLoads().length);
+const accepts = (call, entry) => entry.validAt > call.began && (!entry.isStale || Boolean(call.stale)) && (Boolean(entry.tags) || !heirs().length);
 
 /** Whether an error comes from the abort signal of one caller. @param {any} error */
 const isCancellation = (error) => [error, error?.cause].some((it) => /abort|cancel|^TimeoutError/i.test(`${it?.name} ${it?.code} ${it?.message}`));
@@ -349,4 +358,4 @@ class Load {
   }
 }
 
-module.exports = { Load, accepts, handKeys, handTags, handed, outerLoads };
+module.exports = { Load, RENDER, accepts, handKeys, handTags, handed, heirs, outerLoads };

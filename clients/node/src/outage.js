@@ -5,7 +5,7 @@
 "use strict";
 const { setTimeout: sleep } = require("node:timers/promises");
 const { changes } = require("./changes.js");
-const { outerLoads } = require("./loading.js");
+const { heirs } = require("./loading.js");
 const { empty, isForbidden } = require("./store.js");
 const { now } = require("./waiting.js");
 
@@ -63,7 +63,7 @@ class Outage {
   /** @param {string} name @param {number} stale @returns {Entry | undefined} */
   #copyOf(name, stale) {
     // A loader could store what it builds from an unchecked value in a cache that is up.
-    const copy = !outerLoads().length && this.#copies.get(name);
+    const copy = !heirs().length && this.#copies.get(name);
     if (!copy || now() >= Math.min(copy.validAt + this.ttl, copy.freshUntil + stale) || copy.validAt <= changes.last(name, this.scope, copy.tags)) return undefined;
     this.#copies.delete(name);
     this.#copies.set(name, copy);

@@ -1,7 +1,7 @@
 // Reads fresh values from the replicas of a cache with `readClient`. Everything else is left to the primary.
 "use strict";
 const { changes } = require("./changes.js");
-const { outerLoads } = require("./loading.js");
+const { heirs } = require("./loading.js");
 const { isUnknown } = require("./store.js");
 const { now } = require("./waiting.js");
 
@@ -26,7 +26,7 @@ class Replicas {
   async read(name) {
     const { store, primary, scope } = this;
     // A loader would store what it builds from an old value for a whole TTL.
-    if (outerLoads().length || primary.isOut || now() < this.#unusedUntil || store.isReconnecting()) return undefined;
+    if (heirs().length || primary.isOut || now() < this.#unusedUntil || store.isReconnecting()) return undefined;
     const [validAt, isPlain] = [now() - LAG, primary.isPlain()];
     if (primary.bypasses(name) || changes.last(name, scope, []) >= validAt) return undefined;
     try {

@@ -4,7 +4,7 @@
 const { isAscii = () => false } = require("node:buffer");
 const { Backlog } = require("./backlog.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
-const { outerLoads } = require("./loading.js");
+const { heirs } = require("./loading.js");
 const { compress, decompress } = require("./lz4.js");
 const { Orphans, isRefusal } = require("./orphans.js");
 const { Requests, isAnswer } = require("./requests.js");
@@ -78,6 +78,13 @@ function withoutValue(entry, hasShared) {
   return { ...empty(ownsLease(entry) ? "miss" : "busy", validAt, token), lease };
 }
 
+/** In place of its value, a missing part may have tags for the outer value. @param {Buffer} state @param {any} data */
+function withoutTags(state, data) {
+  if (!Array.isArray(data) || state.length !== "miss".length) return data;
+  for (const heir of heirs()) for (const tag of data) heir.inherited.add(`${tag}`);
+  return null;
+}
+
 /** @param {unknown} cause */
 function refuseShared(cause) {
   if (!/cannot be merged between regions/.test(`${cause}`)) return;
@@ -103,6 +110,8 @@ class Store extends Requests {
   #rests = new Map();
   #warned = new Set();
   #orphans;
+  /** A framework keeps track of how its own entries nest. */
+  holdsParts = true;
   counts = { hits: 0, staleHits: 0, outageHits: 0, misses: 0, loads: 0, loadErrors: 0, loadSeconds: 0, waits: 0, fallbacks: 0, refusedStores: 0, failedInvalidations: 0 };
 
   /** @param {import("./driver.js").Driver} driver @param {import("./settings.js").Settings} settings */
@@ -181,7 +190,7 @@ class Store extends Requests {
 
   /** The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process. @param {boolean} shares */
   #replyOptions(shares) {
-    const isPart = outerLoads().length > 0;
+    const isPart = this.holdsParts && heirs().length > 0;
     if (isPart && now() >= this.#oldUntil) return ["DETAILS", "LZ4", "PART"];
     const wantsTags = shares || isPart || this.#settings.localTtl || this.#settings.outageTtl || !this.backlog.isEmpty;
     return wantsTags ? ["DETAILS", "LZ4", "WITHTAGS"] : this.#wantsDetails ? ["DETAILS", "LZ4"] : [];
@@ -296,7 +305,8 @@ class Store extends Requests {
    */
   #entryOf(name, reply, reader, shares, sent) {
     if (this.#lacksDetails(reply)) return this.read(name, reader, shares);
-    const [state, data, token, ageMs, id] = reply;
+    const [state, found, token, ageMs, id] = reply;
+    const data = withoutTags(state, found);
     if (PLAIN.equals(state)) return this.#discard(name);
     const entry = !data && state.length !== "absent".length ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token, state);
     if (!entry) return this.#discard(name);
@@ -325,7 +335,7 @@ class Store extends Requests {
     try {
       const reply = await this.noted(this.#askEntry(name, ["LEASE", "0"]), name, this.#settings.requestTimeout);
       if (this.#lacksDetails(reply)) return this.peek(name, hasTags);
-      const [state, data] = reply;
+      const [state, data] = [reply[0], withoutTags(reply[0], reply[1])];
       const entry = `${state}` === "miss" || PLAIN.equals(state) ? undefined : this.#hit(sent, data, null, state);
       return entry && this.#isOutdated(entry) ? { ...empty("down"), tags: entry.tags } : (entry ?? empty("miss", sent));
     } catch (error) {
@@ -450,6 +460,18 @@ class Store extends Requests {
     return empty("miss", sent);
   }
 
+  /** Marks the start of a load without a lease. A server of release 0.8 gives none. @param {string} name @returns {Promise<string | undefined>} */
+  async ticket(name) {
+    if (now() < this.#oldUntil) return undefined;
+    try {
+      return `${(await this.#send("CACHE.TICKET", name))[0]}`;
+    } catch (error) {
+      if (!isUnknown(error) && !isForbidden(error)) throw error;
+      this.#oldUntil = now() + PROBE_INTERVAL;
+      return undefined;
+    }
+  }
+
   /** @param {string} name @returns {Promise<Buffer | undefined>} */
   async reserve(name) {
     return this.#send("CACHE.RESERVE", name, `${millis(this.#settings.lease)}`).catch((error) => {
@@ -571,11 +593,13 @@ class Store extends Requests {
 
   /**
    * Stores a value from its writer, which ends the lease of any running load. If the server refuses a condition, it keeps no older value.
-   * @param {string} name @param {Buffer | null} data @param {{ttl: number, stale: number}} times @param {string[]} tags @param {Word[]} condition
+   * @param {string} name @param {Buffer | null} data @param {Times} times @param {string[]} tags @param {Word[]} condition
    */
   async put(name, data, times, tags, condition = []) {
     try {
-      if (!Number(await this.#set(name, data, times, tags, condition))) this.count("refusedStores");
+      if (Number(await this.#set(name, data, times, tags, condition))) return true;
+      this.count("refusedStores");
+      return false;
     } catch (error) {
       if (tags.length && UNKNOWN.test(`${error}`)) throw new TagsUnsupported();
       if (UNKNOWN.test(`${error}`)) {
@@ -589,6 +613,7 @@ class Store extends Requests {
         throw error;
       }
     }
+    return true;
   }
 
   /** @param {string} name @param {Buffer | null} data @param {{ttl: number, stale: number}} times @param {string[]} tags @param {Word[]} token */

@@ -53,4 +53,4 @@ function fitted(tags, kept) {
   return [...left];
 }
 
-module.exports = { TAGS_MAX, family, fitted, scopedTags, sharedScope, tagOfKey, withFamilies };
+module.exports = { NAME_BYTES_MAX, TAGS_MAX, family, fitted, scopedTags, sharedScope, tagOfKey, withFamilies };

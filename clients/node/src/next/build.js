@@ -3,7 +3,7 @@
 const { readFileSync, statSync } = require("node:fs");
 const { join } = require("node:path");
 const { deflateSync, inflateSync } = require("node:zlib");
-const { digest } = require("./revalidations.js");
+const { digest } = require("./tags.js");
 
 /** Returns the path within a key of Next.js, which stores the root as "/index". @param {string} key */
 const pathOf = (key) => key.replace(/^.*?\/\$(?=\/)/, "").replace(/^\/index(?=\/|$)/, "") || "/";

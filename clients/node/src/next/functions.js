@@ -1,7 +1,8 @@
 // The handler for "use cache".
 "use strict";
 const { currentRequest } = require("./requests.js");
-const { clock, digest } = require("./revalidations.js");
+const { clock } = require("./revalidations.js");
+const { digest } = require("./tags.js");
 
 /** @import { Render, Renders } from "./renders.js" */
 

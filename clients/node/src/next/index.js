@@ -7,6 +7,7 @@ const { Internals, checkVersion } = require("./internals.js");
 const { Renders, handlerSettings } = require("./renders.js");
 const { currentRequest } = require("./requests.js");
 const { clock } = require("./revalidations.js");
+const { collectParts } = require("./tags.js");
 
 /**
  * @import { Found, Render } from "./renders.js"
@@ -49,7 +50,11 @@ function createHandler(connect, name, options = {}) {
   // A build shares data among its pages only in memory. It must not depend on the server, nor on what an earlier build has fetched.
   const isBuilding = () => process.env.NEXT_PHASE === "phase-production-build";
   const isOff = () => isBuilding() || process.env.NODE_ENV === "development";
-  const functions = () => (opened ??= new Functions(new Renders(connect(), settings), internals()));
+  const open = () => {
+    collectParts(internals());
+    return new Functions(new Renders(connect(), settings), internals());
+  };
+  const functions = () => (opened ??= open());
   const functionCache = () => (!isOff() ? functions() : isBuilding() ? (functionsOfBuild ??= internals().functionCache()) : undefined);
   /** @param {string | string[]} tags @param {{expire?: number}} [profile] */
   const revalidate = async (tags, profile) => {
@@ -162,7 +167,7 @@ function createHandler(connect, name, options = {}) {
       const position = render?.position && (await functions().renders.revalidations.record().catch(() => undefined));
       // The new page will not reach the cache, so the old one there must expire when the cache is back.
       if (!position) await revalidate(tagOfKey(key));
-      if (render) Object.assign(render, position ? { position } : { began: clock(), isLocal: true });
+      if (render) Object.assign(render, position ? { position, isDemanded: true, ticket: await functions().renders.store.ticket(render.name).catch(() => undefined) } : { began: clock(), isLocal: true });
     }
 
     /** @param {string} key @param {Omit<import("./renders.js").Reading, "request">} reading @returns {Promise<Found>} */

@@ -54,6 +54,12 @@ class Internals {
     return this.#load("lib/cache-handlers/default")?.createDefaultCacheHandler(MEMORY);
   }
 
+  /** The tags of the cached page or function that is being rendered, which Next.js passes on to those around it. @returns {string[] | undefined} */
+  tagsOfRender() {
+    const unit = this.#workUnit?.getStore();
+    return unit && "tags" in unit ? (unit.tags ??= []) : undefined;
+  }
+
   /** Whether the data that is being read goes only into one response, and not into a cached page or function. */
   isDynamicRead() {
     return this.#workUnit?.getStore()?.type === "request";

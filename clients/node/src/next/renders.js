@@ -6,10 +6,11 @@ const { deserialize, serialize } = require("node:v8");
 const { driverFor } = require("../driver.js");
 const { settingsFor } = require("../settings.js");
 const { Store, empty } = require("../store.js");
-const { TAGS_MAX } = require("../tags.js");
+const { sharedScope } = require("../tags.js");
 const { Fallback } = require("./fallback.js");
 const { Locks } = require("./locks.js");
 const { Revalidations, clock } = require("./revalidations.js");
+const { indexed } = require("./tags.js");
 
 /**
  * @import { Position, Verdict } from "./revalidations.js"
@@ -18,6 +19,8 @@ const { Revalidations, clock } = require("./revalidations.js");
  * @property {Position} [position] Images have none, because nothing revalidates them.
  * @property {boolean} [isLocal] The cache is unavailable, so only this instance keeps the page.
  * @property {number} began
+ * @property {string} [ticket] With it, the server checks the invalidations of other caches.
+ * @property {boolean} [isDemanded] The application has asked for it, so it gets no hold-off.
  * @property {number} [seen] When the entry was stored that the render replaces.
  * @property {import("./requests.js").Lock} [lock]
  */
@@ -38,7 +41,7 @@ const { Revalidations, clock } = require("./revalidations.js");
  * @property {boolean} [isRefreshing] Another request is rendering the stale entry.
  */
 
-const OPTIONS = ["maxWait", "maxTtl", "requestTimeout", "onEvent", "onWarning"];
+const OPTIONS = ["holdoff", "maxWait", "maxTtl", "tagScope", "requestTimeout", "onEvent", "onWarning"];
 
 /** @param {string} name @param {import("./index.js").HandlerOptions} options */
 function handlerSettings(name, options) {
@@ -48,7 +51,8 @@ function handlerSettings(name, options) {
   if (!(maxTtl > 0 && maxTtl <= 1e9)) throw new RangeError("maxTtl must be above 0, and at most 1e9");
   // Pages contain Buffers and Maps.
   const codec = { encode: serialize, decode: deserialize };
-  return { ...settingsFor(name, { requestTimeout: 1, ...others, codec, jitter: 0 }), maxTtl };
+  const settings = settingsFor(name, { requestTimeout: 1, ...others, codec, jitter: 0 });
+  return { ...settings, name, maxTtl, givenScope: options.tagScope };
 }
 
 /** Adds an entry's age to the verdict of its tags. @param {any} value @param {Verdict} verdict @param {Render} render @param {Reading} reading @returns {Found} */
@@ -65,8 +69,11 @@ class Renders {
     this.settings = settings;
     this.isOffline = driver.isOffline;
     this.store = new Store(driver, settings);
-    this.prefix = `${driver.prefix}${settings.tagScope}:`;
-    this.revalidations = new Revalidations(this.store, this.prefix, settings);
+    this.store.holdsParts = false;
+    this.prefix = `${driver.prefix}${settings.name}:`;
+    const own = driver.prefix + settings.name;
+    this.scopes = [...new Set([own, settings.givenScope === undefined ? sharedScope(own) : driver.prefix + settings.givenScope])];
+    this.revalidations = new Revalidations(this.store, this.prefix, { ...settings, scopes: this.scopes });
     this.fallback = new Fallback(this.revalidations);
     this.locks = new Locks(this.store, settings.maxWait);
   }
@@ -74,7 +81,7 @@ class Renders {
   /** @param {string} key @param {Reading} reading @returns {Promise<Found>} */
   async read(key, reading) {
     const [{ store }, name] = [this, this.prefix + key];
-    const found = await this.#claim(name, reading).catch((error) => {
+    const found = await this.#claim(name, reading).then((it) => this.#withTicket(it)).catch((error) => {
       store.warn("The cache cannot be read, so only the pages of the build are served without a render", error);
       return this.#lookLocally(name, reading);
     });
@@ -82,6 +89,19 @@ class Renders {
     if (found.verdict !== "fresh" && !found.isRefreshing && reading.willRender(found.verdict)) {
       store.count("loads");
       if (!found.render?.lock) store.count("fallbacks");
+    }
+    return found;
+  }
+
+  /** @param {Found} found */
+  async #withTicket(found) {
+    const { render, verdict } = found;
+    if (!render?.position || verdict === "fresh" || found.isRefreshing) return found;
+    try {
+      Object.assign(render, { ticket: await this.store.ticket(render.name), began: clock() });
+    } catch (error) {
+      void render.lock?.release();
+      throw error;
     }
     return found;
   }
@@ -125,7 +145,7 @@ class Renders {
     if (state === "down") return this.#lookLocally(name, reading);
     const built = entry ? undefined : await reading.built?.();
     const tags = [...((entry ?? built)?.tags ?? []), ...reading.tags];
-    const checked = await (built ? revalidations.checkBuilt(built, built.value.lastModified, tags) : revalidations.check(entry?.position, entry ? tags : []));
+    const checked = await (built ? revalidations.checkBuilt(built, built.value.lastModified, tags) : revalidations.check(entry?.position, entry ? tags : [], entry?.began));
     const render = { name, position: checked.position, began: clock(), seen: entry?.stored };
     if (!reading.built) return judged(entry?.value, checked.verdict, render, reading);
     let { verdict } = checked;
@@ -157,7 +177,9 @@ class Renders {
     const { store, revalidations, settings } = this;
     const { name, position } = render;
     try {
-      const data = store.encode({ value, tags, position, stored: clock() });
+      const began = render.isDemanded ? undefined : revalidations.serverTime(render.began);
+      const data = store.encode({ value, tags, position, began, stored: clock() });
+      const names = indexed(this.scopes, tags);
       const keep = () => isBuilt && this.fallback.keep(name, { value, tags, size: data?.length ?? 0 }, render);
       if (render.isLocal) {
         keep();
@@ -166,15 +188,15 @@ class Renders {
       const [{ verdict }, { state, value: other }] = await Promise.all([revalidations.check(position, tags), store.peek(name, true)]);
       // Of two overlapping renders, the first to finish wins, unless the other began after a revalidation.
       const isBeaten = position && other?.stored !== render.seen && other?.position?.epoch === position.epoch && other.position.number >= position.number;
-      if (verdict === "expired" || isBeaten || state === "down") {
+      if (verdict === "expired" || isBeaten || state === "down" || !names) {
         store.count("refusedStores");
       } else if (ttl > 0) {
-        if (verdict === "fresh") keep();
         if (replaces) await revalidations.markReplaced(replaces);
-        // The server's index only frees the memory of expired entries early, so an entry can do without it.
-        const indexed = revalidations.scoped(tags).slice(0, TAGS_MAX);
+        const times = { ttl: Math.min(ttl, settings.maxTtl), stale: 0, holdsOff: Boolean(render.ticket) && !render.isDemanded };
         // The source has not changed, so other regions keep their copies.
-        await store.put(name, data, { ttl: Math.min(ttl, settings.maxTtl), stale: 0 }, indexed, ["LOCAL"]);
+        const isStored = await store.put(name, data, times, names, ["LOCAL", ...(render.ticket ? ["TICKET", render.ticket] : [])]);
+        if (!isStored) return false;
+        if (verdict === "fresh") keep();
         await this.locks.clear(name);
       }
       return verdict === "fresh";

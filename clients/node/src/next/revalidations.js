@@ -3,12 +3,15 @@
 // One hash numbers the revalidations. An entry has the number from before its render, and is outdated if one of its tags, or one of
 // its reader's, has a later number. The numbers are microseconds of the server's clock, so a page from the build can be compared
 // with them too. Losing the hash changes its epoch, which outdates all entries, and makes the pages of the build stale.
+//
+// The commit may follow its revalidation. So a revalidation counts again after `holdoff`, for the renders that began until then.
 "use strict";
-const { createHash } = require("node:crypto");
 const { performance } = require("node:perf_hooks");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { atExit, cancelAtExit } = require("../exit.js");
+const { scopedTags } = require("../tags.js");
 const { millis, within } = require("../waiting.js");
+const { digest, isInherited, isShared, shortened } = require("./tags.js");
 
 /**
  * @typedef {{epoch: string, number: number}} Position
@@ -37,8 +40,6 @@ return {redis.call('HGET', KEYS[1], 'epoch'), number}`;
 
 // Next.js treats `Date.now()` during a render as a sign of dynamic content.
 const clock = () => performance.timeOrigin + performance.now();
-/** @param {string} text */
-const digest = (text) => createHash("sha256").update(text).digest("hex").slice(0, 32);
 /** Tags share 65,536 fields, which bounds the hash. A collision costs only another load. @param {string} tag */
 const expiredField = (tag) => digest(tag).slice(0, 4);
 /** Its number is followed by the time at which the stale entries expire. @param {string} tag */
@@ -56,6 +57,8 @@ class Revalidations {
   /** The position at which this instance began. @type {Position | undefined} */
   #start;
   #renewAt = 0;
+  /** The server's clock less this instance's. */
+  #offset = 0;
   /**
    * This instance's last revalidation of each field: when it began, when the server had it or had failed, and when the stale entries expire.
    * @type {Map<string, {began: number, settled: number, end: number}>}
@@ -64,17 +67,16 @@ class Revalidations {
   /** The highest number that this instance has seen. */
   latest = 0;
 
-  /** @param {import("../store.js").Store} store @param {string} prefix @param {{maxTtl: number, requestTimeout: number}} times */
+  /** @param {import("../store.js").Store} store @param {string} prefix @param {{maxTtl: number, requestTimeout: number, holdoff: number, scopes: string[]}} times */
   constructor(store, prefix, times) {
     this.store = store;
-    this.prefix = prefix;
     this.times = times;
     this.key = `${prefix}revalidations`;
   }
 
-  /** Next.js allows longer tags than the server. @param {string[]} tags */
-  scoped(tags) {
-    return [...new Set(tags)].map((tag) => this.prefix + (Buffer.byteLength(this.prefix + tag) > 255 ? digest(tag) : tag));
+  /** @param {number} time Of this instance's clock. */
+  serverTime(time) {
+    return time + this.#offset;
   }
 
   /** Returns a position after all earlier ones. @param {string[]} fields Names and suffixes in turn. @returns {Promise<Position>} */
@@ -82,6 +84,7 @@ class Revalidations {
     const [epoch, number] = await this.#send(["EVAL", RECORD, "1", this.key, `${millis(2 * this.times.maxTtl)}`, ...fields]);
     const position = { epoch: `${epoch}`, number: Number(number) };
     this.#start ??= position;
+    this.#offset = position.number / 1000 - clock();
     this.latest = Math.max(this.latest, position.number);
     this.#renewAt = clock() + millis(this.times.maxTtl / 2);
     return position;
@@ -95,13 +98,14 @@ class Revalidations {
   /**
    * Judges an entry, and returns the position for a render that begins now. If the hash has been lost since, the entry may have
    * missed a revalidation. It is then expired, and `afterLoss` is the verdict of the revalidations that are still known.
-   * @param {Position | undefined} since @param {string[]} tags @returns {Promise<{verdict: Verdict, position: Position, afterLoss?: Verdict}>}
+   * @param {Position | undefined} since @param {string[]} tags @param {number} [began] The start of its render, by `serverTime`.
+   * @returns {Promise<{verdict: Verdict, position: Position, afterLoss?: Verdict}>}
    */
-  async check(since, tags) {
+  async check(since, tags, began) {
     const { position, judge } = await this.#read(tags, []);
     if (since && since.epoch !== position.epoch) return { position, verdict: "expired", afterLoss: judge(0) };
     // Without a position, an entry may have missed a revalidation of its tags. Images have neither.
-    return { position, verdict: since ? judge(since.number) : tags.length ? "expired" : "fresh" };
+    return { position, verdict: since ? judge(since.number, began) : tags.length ? "expired" : "fresh" };
   }
 
   /**
@@ -142,16 +146,20 @@ class Revalidations {
   async #read(tags, fields) {
     // The hash must outlast every entry, and the pages of the build last as long as they are read.
     if (clock() >= this.#renewAt) await this.record();
-    const all = [...new Set([...tags, EVERYTHING])];
+    const all = [...new Set([...tags.filter((tag) => !isInherited(tag)), EVERYTHING])];
     const [epoch, number, ...values] = await this.#send(["HMGET", this.key, "epoch", "number", ...all.map(expiredField), ...all.map(staleField), ...fields]);
     const position = epoch ? { epoch: `${epoch}`, number: Number(number) } : await this.record();
     this.latest = Math.max(this.latest, position.number);
     /** @type {[Buffer[], Buffer[]]} */
     const [expired, stale] = [values.splice(0, all.length), values.splice(0, all.length)];
     /** @param {number} since @returns {Verdict} */
-    const judge = (since) => {
-      const ends = stale.map((it) => `${it ?? 0}`.split(" ").map(Number)).filter(([at]) => at > since).map(([, end]) => end);
-      if (expired.some((it) => Number(it) > since) || ends.some((end) => end <= clock())) return "expired";
+    const judge = (since, began = Infinity) => {
+      const outdates = (/** @type {number} */ at) => {
+        const again = at / 1000 + this.times.holdoff * 1000;
+        return at > since || (this.times.holdoff > 0 && began < again && again <= this.serverTime(clock()));
+      };
+      const ends = stale.map((it) => `${it ?? 0}`.split(" ").map(Number)).filter(([at]) => outdates(at)).map(([, end]) => end);
+      if (expired.some((it) => outdates(Number(it))) || ends.some((end) => end <= clock())) return "expired";
       return ends.length ? "stale" : "fresh";
     };
     return { position, judge, further: values };
@@ -181,13 +189,20 @@ class Revalidations {
     const fields = [...tags].flatMap(([tag, seconds]) => (seconds > 0 ? [staleField(tag), ` ${Math.ceil(clock() + seconds * 1000)}`] : [expiredField(tag), ""]));
     const deleted = [...tags].flatMap(([tag, seconds]) => (seconds > 0 ? [] : [tag]));
     try {
-      await Promise.all([this.record(fields), within(this.store.deleteIndexed(this.scoped(deleted)), 10 * this.times.requestTimeout)]);
+      await Promise.all([this.record(fields), within(this.#deleteEntries(deleted), 10 * this.times.requestTimeout)]);
     } catch (cause) {
       // The application cannot repeat it, because Next.js revalidates after its code has returned.
       for (const [tag, seconds] of tags) add(this.#backlog, this.#backlog.size < BACKLOG_MAX ? tag : EVERYTHING, seconds);
       if (!this.isBehind) void this.#catchUp();
       this.store.warn("A revalidation failed, and is repeated until it succeeds", cause);
     }
+  }
+
+  /** Deletes this handler's entries, and those of the caches that share its tags. @param {string[]} tags */
+  async #deleteEntries(tags) {
+    const { scopes } = this.times;
+    const [shared, own] = [tags.filter(isShared), tags.filter((tag) => !isShared(tag))].map((it) => shortened(scopes, it));
+    await Promise.all([shared.length && this.store.deleteTagged(scopes, shared), this.store.deleteIndexed(scopedTags(scopes.slice(0, 1), own))]);
   }
 
   async #catchUp() {
@@ -216,4 +231,4 @@ class Revalidations {
 /** Of two revalidations of a tag, the stricter one counts. @param {Map<string, number>} tags @param {string} tag @param {number} seconds */
 const add = (tags, tag, seconds) => tags.set(tag, Math.min(seconds, tags.get(tag) ?? Infinity));
 
-module.exports = { Revalidations, clock, digest };
+module.exports = { Revalidations, clock };
