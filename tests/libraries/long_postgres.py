@@ -115,6 +115,22 @@ async def asgi(scope, receive, send):
     await send({"type": "http.response.start", "status": 200})
     await send({"type": "http.response.body"})
 """
+# Django opens its cache on a thread that cannot set a handler, and this request fails only after the signal.
+LATE = """
+import contextlib, os, time, django.conf, django.core.asgi, django.core.cache, django.http, django.urls
+backend = {"BACKEND": "larder_cache.django.LarderCache", "LOCATION": os.environ["URL"], "KEY_FUNCTION": lambda key, *_: os.environ["NAME"] + ":" + key}
+django.conf.settings.configure(ROOT_URLCONF="late", ALLOWED_HOSTS=["*"], CACHES={"default": backend})
+
+def view(_):
+    django.core.cache.cache.get("a")
+    os.kill(os.getpid(), 15)
+    time.sleep(0.5)
+    with contextlib.suppress(Exception):
+        django.core.cache.cache.delete_many(["a", "b"])
+    return django.http.HttpResponse()
+
+urlpatterns, asgi = [django.urls.path("", view)], django.core.asgi.get_asgi_application()
+"""
 
 
 @cache
@@ -125,7 +141,7 @@ def project():
     write_django_app(place)
     flask = file_of("python", "# app.py")
     assert "ttl=60," in flask
-    for name, text in {"website.py": SITE, "app.py": flask.replace("ttl=60,", SHORT_TTL), "product.html": "{{ product.price }}", "ending.py": ENDING}.items():
+    for name, text in {"website.py": SITE, "app.py": flask.replace("ttl=60,", SHORT_TTL), "product.html": "{{ product.price }}", "ending.py": ENDING, "late.py": LATE}.items():
         (place / name).write_text(text)
     return place
 
@@ -234,7 +250,7 @@ class Postgres(unittest.TestCase):
         subprocess.run([sys.executable, "-c", FLASK_TABLE + FLASK_EARLY], cwd=project(), env=env, check=True)
 
     def test_a_shutdown_sends_the_queued_invalidations_or_logs_their_loss(self):
-        commands = ["gunicorn ending:wsgi --bind 127.0.0.1:", "gunicorn ending:wsgi -k gevent --preload --bind 127.0.0.1:", "uvicorn ending:asgi --lifespan off --port "]
+        commands = ["gunicorn ending:wsgi --bind 127.0.0.1:", "gunicorn ending:wsgi -k gevent --preload --bind 127.0.0.1:", *(f"uvicorn {it}:asgi --lifespan off --port " for it in ["ending", "late"])]
         for command, is_back in itertools.product(commands, [True, False]):
             with self.subTest(command, is_back=is_back):
                 user, name, log = User(), next(names), project() / "ending.log"
@@ -243,7 +259,8 @@ class Postgres(unittest.TestCase):
                 user.forbid()
                 process, site = serve(command, env, log)
                 Browser(site).open("/")
-                process.terminate()
+                if "late" not in command:
+                    process.terminate()
                 time.sleep(2)
                 if is_back:
                     user.allow()

@@ -663,6 +663,44 @@ class Deletions(unittest.TestCase):
             until(lambda one=one: not one.renders.store.backlog.groups)
             assert one.get_many(["k-switch", "k-lock"]) == {"k-lock": 1}
 
+    def test_no_repetition_ends_the_lock_that_another_process_has_taken_since(self) -> None:
+        for (one, user), delete in itertools.product(backends(), DELETIONS):
+            user.allow()
+            other = LarderCache(url(), {"KEY_PREFIX": one.key_prefix})
+            lock, switch = next(names), next(names)
+            assert other.add(lock, "first", 600)
+            with transaction.atomic():
+                delete(one, lock)
+                assert other.add(lock, "second", 600)
+            assert other.get(lock) == "second" and other.add(switch, "on", 600)
+            server().client.set(one.renders.store.backlog.markers.of(one.make_key(switch)), 1)
+            user.forbid()
+            for key in [lock, switch]:
+                with suppress(redis.ResponseError):
+                    delete(one, key)
+            assert other.delete(lock) and other.add(lock, "third", 600)
+            user.allow()
+            until(lambda one=one: not one.renders.store.backlog.groups)
+            assert other.get_many([lock, switch]) == {lock: "third"}
+
+    def test_an_overflow_ends_all_values_but_no_session_or_lock(self) -> None:
+        session, ended = (StoredSession.cache_key_prefix + it for it in ["kept", "ended"])
+        for one, user in backends():
+            other = LarderCache(url(), {"KEY_PREFIX": one.key_prefix})
+            other.set_many({"queued": 1, "dropped": 1, "untouched": 1, session: 1, ended: 1})
+            other.get_or_set("tagged", 1, tags=["t"])
+            lock = other.lock("token", timeout=600)
+            assert other.add("lock", 1, 600) and lock.acquire()
+            user.forbid()
+            with mock.patch("larder_cache._backlog.BYTES_MAX", 220), self.assertLogs("larder_cache"):
+                for key in ["queued", ended, "dropped"]:
+                    self.assertRaises(redis.ResponseError, one.delete, key)
+                assert one.get_many(["dropped", "untouched", session, ended]) == {session: 1}
+            user.allow()
+            until(lambda one=one: not one.renders.store.backlog.groups)
+            assert other.get_many(["queued", "dropped", "untouched", "lock", session, ended]) == {"lock": 1, session: 1}
+            assert other.get_or_set("tagged", 2, tags=["t"]) == 2 and lock.owned()
+
     def test_a_session_and_an_overwritten_key_are_no_locks_although_add_has_created_them(self) -> None:
         cases = [(*backend, delete) for delete in DELETIONS for backend in backends()]
         keys = [StoredSession.cache_key_prefix + "key", "k"]

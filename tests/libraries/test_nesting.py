@@ -1,6 +1,8 @@
 """An invalidation reaches every value that was built from its key or tag, in every cache, and also if its commit comes late."""
 
+import os
 import random
+import subprocess
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -234,6 +236,33 @@ class Broadcasts(unittest.TestCase):
         # The first change finds the outer value of another key, and so must leave the node in doubt.
         for key in [f"{SECOND}other", f"{SECOND}part"]:
             self.shards.ask("CACHE.CHANGED", key)
+        assert not self.shards.client.exists(f"{THIRD}outer")
+
+    @each(LANGUAGES)
+    def test_a_change_from_before_the_first_part_holds_the_outer_value_off(self, one) -> None:
+        for is_cached in [False, True]:
+            shards = three_shards(self)
+            one.open(port=shards.nodes[0].port if one.kind == "rust" else shards.port, ttl=600, holdoff=DEFAULT_HOLDOFF)
+            began = time.monotonic()
+            one.tell(f"invalidate {SECOND}")
+            if is_cached:
+                one.loads(SECOND, 0)
+            one.tell(f"call 1 {THIRD}")
+            one.expect("load 1")
+            is_in_time = time.monotonic() < began + 4
+            one.tell(f"finish 1 @{SECOND}")
+            one.expect("got 1 0")
+            until(lambda shards=shards: shards.client.get(f"{one.name}:{THIRD}") is None or shards.client.strlen(f"{one.name}:{THIRD}") > 56)
+            assert shards.client.ttl(f"{one.name}:{THIRD}") <= 5 or not is_in_time
+
+    def test_a_restore_tells_the_owners_of_the_parts(self) -> None:
+        source = Server()
+        source.ask("CACHE.SET", f"{THIRD}outer", 1, "TTL", 600_000, "TAGS", 1, f"{SECOND}part")
+        source.ask("SAVE")
+        restore = [os.environ["LARDER"], "cluster", "restore", f"127.0.0.1:{self.shards.nodes[0].port}", source.folder / "dump.rdb", "--yes"]
+        subprocess.run(restore, check=True, stdout=subprocess.DEVNULL)
+        assert self.shards.client.exists(f"{THIRD}outer")
+        self.shards.ask("CACHE.CHANGED", f"{SECOND}part")
         assert not self.shards.client.exists(f"{THIRD}outer")
 
     def test_a_batch_keeps_the_tokens_of_the_shards_that_answer(self) -> None:

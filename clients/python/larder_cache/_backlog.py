@@ -10,16 +10,16 @@ import math
 import threading
 import time
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, Literal, NamedTuple, Protocol
 from weakref import WeakKeyDictionary, WeakSet
 
 from ._breaker import Breaker
-from ._frameworks import after_uvicorn, before_child_exit, before_sigterm
+from ._frameworks import before_child_exit, before_sigterm
 from ._globs import matching
+from ._locks import Markers, names_session
 from ._options import TagsUnsupported
 from ._runtime import Command, Deadline, Tasks, Threads, log, now
 from ._tags import family
@@ -39,7 +39,7 @@ SWEEP_TIMEOUT_MAX = 120
 AUTHORS_MAX = 1000
 DELETE_IF_SAME = "return redis.call('PEXPIRETIME', KEYS[1]) == tonumber(ARGV[1]) and redis.call('DEL', KEYS[1]) or 0"
 OVERFLOW = "Too many invalidations have failed to remember each. The caches of this process that they concern will be emptied instead."
-DROPPED = "Too many invalidations have failed to remember each, so further ones are not repeated."
+DROPPED = "Too many invalidations have failed to remember each, so further ones are not repeated. The KEY_FUNCTION hides which keys are this cache's values."
 LOST = "Failed invalidations are lost, so their entries stay until their TTLs end: %s"
 
 
@@ -56,6 +56,8 @@ KEYS = Group("keys")
 MATCHES = Group("matches")
 # The same for `clear`, which spares the keys that regions share.
 CLEARS = Group("matches", "clear")
+# The same after an overflow, which spares sessions and locks.
+VALUES = Group("matches", "values")
 
 
 @dataclass(eq=False)
@@ -76,10 +78,9 @@ class Sender(Protocol):
     def warn_once(self, message: str, *arguments: object) -> None: ...
     async def send(self, commands: Sequence[Command]) -> list[Any]: ...
     async def send_changes(self, names: Sequence[str], keeps: bool) -> list[Any]: ...
+    async def repeat_changes(self, times: Mapping[str, float]) -> list[Any]: ...
     async def delete_tagged(self, group: Group, names: Sequence[str]) -> None: ...
-    async def delete_matching(
-        self, pattern: str, socket_timeout: float, spared: Callable[[], Collection[str]], keeps_shared: bool
-    ) -> int: ...
+    async def repeat_pattern(self, group: Group, pattern: str, since: Since) -> None: ...
 
 
 class Member(Protocol):
@@ -90,6 +91,7 @@ class Member(Protocol):
     scope: str
     shared_scope: str | None
     everything: Sequence[str]
+    emptying: Group
 
     @property
     def store(self) -> Sender: ...
@@ -127,6 +129,8 @@ class Backlog:
         # The scopes of which some tags have found no room.
         self.overflowed: set[str | None] = set()
         self.writes = Writes()
+        # Is set by Django's back end, whose keys may be locks.
+        self.markers: Markers | None = None
         self.reset()
 
     def reset(self) -> None:
@@ -169,7 +173,6 @@ class Backlog:
         with self.lock:
             self.engines.add(engine)
             self.is_stopped = False
-        after_uvicorn(finish_at_shutdown)
         before_sigterm(has_pending, finish_at_exit)
 
     def leave(self, engine: Member) -> None:
@@ -193,11 +196,11 @@ class Backlog:
 
     def has_key(self, name: str) -> bool:
         items = [self.groups.get(KEYS, OrderedDict()).get(name)]
-        if MATCHES in self.groups or CLEARS in self.groups:
+        if MATCHES in self.groups or CLEARS in self.groups or VALUES in self.groups:
             with self.lock:
                 items += [
                     item
-                    for group in (MATCHES, CLEARS)
+                    for group in (MATCHES, CLEARS, *[VALUES] * (not names_session(name)))
                     for pattern, item in self.groups.get(group, {}).items()
                     if matching(pattern, [name])
                 ]
@@ -224,19 +227,23 @@ class Backlog:
     def add(self, engine: Member, group: Group, items: Iterable[str], since: Since) -> bool:
         """Returns whether there was room for each item."""
         engine.store.count("failed_invalidations")
-        after_uvicorn(finish_at_shutdown)
         before_child_exit(finish_at_exit)
         before_sigterm(has_pending, finish_at_exit)
         with self.lock:
             self.grown_at = now()
-            fits = all(self.insert(engine.author, group, item, since) for item in items)
+            # Nothing stands in for the deletion of a session, so those get further room.
+            inserted = [
+                self.insert(engine.author, group, it, since, self.size < 2 * BYTES_MAX and names_session(it))
+                for it in items
+            ]
+            fits = all(inserted)
             if not fits:
                 scopes = {group.owner, group.shared_scope} - {None}
                 self.overflowed.update(scopes if group.kind == "tags" else ())
                 in_scopes = [it for it in self.engines if it.scope in scopes or it.shared_scope in scopes]
                 for other in in_scopes if group.kind == "tags" else [engine]:
                     for pattern in other.everything:
-                        self.insert(engine.author, Group("patterns", other.prefix), pattern, since, is_forced=True)
+                        self.insert(engine.author, other.emptying, pattern, since, is_forced=True)
         if not fits:
             engine.store.warn_once(OVERFLOW if engine.everything else DROPPED)
         self.attend(engine.store)
@@ -333,12 +340,7 @@ class Backlog:
             if group.kind == "tags":
                 await store.delete_tagged(group, list(items))
             for pattern, since in items.items() if group.kind != "tags" else ():
-                await store.delete_matching(
-                    pattern,
-                    self.sweep_timeout,
-                    partial(self.writes.spared_by, pattern, since),
-                    keeps_shared=group == CLEARS,
-                )
+                await store.repeat_pattern(group, pattern, since)
                 self.sweep_timeout = 0
         except TagsUnsupported:
             pass  # No entry has tags.
@@ -359,7 +361,7 @@ class Backlog:
         written = [name for name in spared if name not in self.writes.locks]
         replies = [
             *await store.send([("EVAL", DELETE_IF_SAME, 1, name, items[name].expiry) for name in locks]),
-            *await store.send_changes(values, False),
+            *await store.repeat_changes({name: items[name].time for name in values}),
             *await store.send_changes(written, True),
         ]
         errors = {name: it for name, it in zip([*locks, *values, *written], replies) if isinstance(it, Exception)}
@@ -379,13 +381,6 @@ def backlog_of(client: Any) -> Backlog:
 
 def has_pending() -> bool:
     return any(it.groups and not it.is_stopped for it in list(backlogs.values()))
-
-
-async def finish_at_shutdown() -> None:
-    """The event loop goes on meanwhile, so the tasks that repeat get their turns too."""
-    await asyncio.to_thread(finish_at_exit)
-    for backlog in list(backlogs.values()):
-        backlog.is_stopped = backlog.is_stopped or bool(backlog.groups)
 
 
 @atexit.register

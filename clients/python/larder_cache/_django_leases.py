@@ -3,6 +3,7 @@
 import math
 import re
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
@@ -11,17 +12,19 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
-from ._backlog import CLEARS, KEYS, MATCHES, Group
+from ._backlog import CLEARS, KEYS, MATCHES, VALUES, Group
 from ._breaker import ONLY_SHARD
 from ._codecs import Codec
 from ._commits import on_commit
+from ._connections import is_in_memory
 from ._django_reads import Reads, is_session
 from ._django_values import PlainValues, Rendered, is_value, own_patterns
 from ._engine import Engine
 from ._globs import escaped
 from ._lifetime import Lifetime
 from ._loading import Call
-from ._options import CacheError, TagsUnsupported, settings_for
+from ._locks import SESSIONS, Markers
+from ._options import TIMES, CacheError, TagsUnsupported, settings_for
 from ._renders import Renders
 from ._requests import KNOWN_OUTAGE
 from ._runtime import Threads, finish, log, now
@@ -29,19 +32,8 @@ from ._store import Store
 from ._tags import shared_scope
 from ._writes import Since
 
-OPTIONS = {
-    "holdoff",
-    "max_wait",
-    "timeout",
-    "request_timeout",
-    "lease",
-    "max_load_time",
-    "max_loads",
-    "max_fallback_loads",
-    "refresh_pause",
-    "on_event",
-    "take_leases",
-}
+# Local copies would miss what plain commands change.
+OPTIONS = {*TIMES, "max_loads", "max_fallback_loads", "on_event", "take_leases"} - {"local_ttl", "outage_ttl"}
 # Before release 8, redis-py waits for ever by default.
 TIMEOUTS = {"socket_timeout": 5, "socket_connect_timeout": 5}
 # The lease of a page is not extended, because a response may be dropped without being rendered.
@@ -94,6 +86,9 @@ class Leases(BaseCache):
         literal = escaped(self.key_prefix if prefix is None else prefix)
         return str(self.key_func(pattern, literal, self.version if version is None else version))
 
+    def _own_patterns(self) -> list[str]:
+        return own_patterns(lambda key, version: str(self.key_func(key, self.key_prefix, version)), self.version)
+
     @cached_property
     def _engines(self) -> Engines:
         return shared.get(self._identity) or shared.setdefault(self._identity, self._open())
@@ -109,9 +104,14 @@ class Leases(BaseCache):
         pages = Store(runtime, replace(settings, codec=Rendered(compressor), lease=lease))
         pages.counts = values.counts
         rendered = [self._pattern(it, None) for it in ("views.decorators.cache.cache_page.*", "template.cache.*")]
-        # No pattern tells cached values from sessions, so those are never emptied.
         scope = shared_scope(self.key_prefix + ":")
-        engine = Engine(values, "", [], shared_scope=scope)
+        everything: list[str] = []
+        with suppress(ImproperlyConfigured):
+            # A KEY_FUNCTION may hash the keys, after which sessions look like values.
+            everything = self._own_patterns() if SESSIONS in self._pattern(SESSIONS, None) else []
+        engine = Engine(values, "", everything, shared_scope=scope)
+        engine.emptying = VALUES
+        values.backlog.markers = None if is_in_memory(client) else Markers(self.key_prefix)
         return Engines(
             engine,
             Renders(Engine(pages, "", rendered, limited_with=engine, shared_scope=scope)),
@@ -314,7 +314,7 @@ class Leases(BaseCache):
 
     def clear(self) -> Any:
         """Deletes this back end's keys in all versions, apart from those that regions share."""
-        patterns = own_patterns(lambda key, version: str(self.key_func(key, self.key_prefix, version)), self.version)
+        patterns = self._own_patterns()
         counts = [self._deleting(CLEARS, [it], partial(self._sweep, it, keeps_shared=True)) for it in patterns]
         return None if None in counts else True
 
@@ -322,8 +322,14 @@ class Leases(BaseCache):
         store, name = self._engines.values.store, self._name(key, version)
         # Django creates a session with `add`, and its deletion at a logout must last.
         is_lock, began = is_lock and not is_session(key), now()
+        markers, ttl = store.backlog.markers, self._seconds(timeout) if is_lock else 0
+        if markers and ttl != 0 and not finish(markers.mark(store, name, ttl)):
+            return False
+        was_lock = name in store.backlog.writes.locks
         result = store.backlog.writes.record(name, write, is_lock)
-        if result and is_lock and (ttl := self._seconds(timeout)):
+        if result and markers and was_lock and not is_lock:
+            finish(markers.unmark(store, name))
+        if result and ttl:
             # The key may as well be a cached value, whose failed deletion must be repeated.
             [expiry] = finish(store.send([("PEXPIRETIME", name)]))
             if isinstance(expiry, int) and expiry > 0 and now() < began + ttl:

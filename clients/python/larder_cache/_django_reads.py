@@ -8,17 +8,16 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from ._locks import OTHER_SESSIONS, SESSIONS
 from ._requests import KNOWN_OUTAGE, Requests
 from ._runtime import now
 
-# The engine `cached_db` has another prefix, and asks its database after an error.
-PREFIX, OTHER_PREFIX = "django.contrib.sessions.cache", "django.contrib.sessions.cached_db"
 # A failover of the recommended set-up takes up to four seconds.
 WAIT, PAUSE = 6.0, 0.1
 
 
 def is_session(key: object) -> bool:
-    return isinstance(key, str) and key.startswith(PREFIX) and not key.startswith(OTHER_PREFIX)
+    return isinstance(key, str) and key.startswith(SESSIONS) and not key.startswith(OTHER_SESSIONS)
 
 
 class Reads:

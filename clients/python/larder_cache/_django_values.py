@@ -99,7 +99,7 @@ class PlainValues(Store):
         except ResponseError as error:
             if not says(error, "MIXED") and not isinstance(error, NoPermissionError):
                 raise
-            if not is_region(self.runtime.client):
+            if not await self.is_region():
                 return None
             if not keeps_shared:
                 raise
@@ -127,13 +127,6 @@ class Rendered:
 
 def is_value(data: bytes | None) -> bool:
     return data is not None and not data.startswith((ENTRY_MAGIC, STAMP))
-
-
-def is_region(client: Any) -> bool:
-    """In a region, SCAN misses the keys that only other regions hold."""
-    with suppress(ResponseError):
-        return bool(client.info("regions").get("regions_enabled"))
-    return False
 
 
 def own_patterns(make_key: Callable[[str, Any], str], version: Any) -> list[str]:

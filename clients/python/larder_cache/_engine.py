@@ -62,7 +62,7 @@ class Engine(Core):
     ) -> None:
         """The patterns `everything` empty the cache if the backlog of failed invalidations overflows."""
         super().__init__(store, prefix, limited_with, shared_scope)
-        self.everything = everything
+        self.everything, self.emptying = everything, Group("patterns", prefix)
         self.author = Author(f"the cache {prefix[:-1]!r}" if prefix else "Django's cache")
         self.replicas = Replicas(replicas, store, self.scope) if replicas else None
         store.backlog.join(self)

@@ -6,7 +6,8 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable
+import time
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from contextvars import Context, copy_context
 from typing import Any, TypeVar
@@ -183,23 +184,54 @@ def before_sigterm(has_work: Callable[[], bool], work: Callable[[], None]) -> No
         else:
             os.kill(os.getpid(), signal.SIGTERM)
 
-    # Only the main thread may set a handler.
-    with suppress(ValueError):
-        if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
-            signal.signal(signal.SIGTERM, handle)
+    def install() -> None:
+        # Only the main thread may set a handler.
+        with suppress(ValueError):
+            if (previous := signal.getsignal(signal.SIGTERM)) == signal.SIG_DFL:
+                signal.signal(signal.SIGTERM, handle)
+            elif is_uvicorns(previous):
+                signal.signal(signal.SIGTERM, around_uvicorn(previous, finish))
+
+    install()
+    if is_uvicorns(signal.getsignal(signal.SIGTERM)):
+        on_event_loop(install)
 
 
-def after_uvicorn(work: Callable[[], Awaitable[None]]) -> None:
-    """After its shutdown, uvicorn ends the process by the signal that it has received, so neither `atexit` nor a task gets a turn."""
-    server = getattr(sys.modules.get("uvicorn.server"), "Server", None)
-    if not server or hasattr(server, "_larder_shutdown"):
-        return
-    server._larder_shutdown = server.shutdown
+def is_uvicorns(handler: object) -> bool:
+    return getattr(handler, "__module__", None) == "uvicorn.server" and hasattr(signal, "pthread_sigmask")
 
-    async def shutdown(self: Any, *args: Any, **options: Any) -> None:
-        try:
-            await self._larder_shutdown(*args, **options)
-        finally:
-            await work()
 
-    server.shutdown = shutdown
+def around_uvicorn(previous: Any, finish: Callable[[], None]) -> Callable[..., None]:
+    """After its shutdown, uvicorn restores the earlier handler and raises the signal again, so neither `atexit` nor a task gets a turn.
+
+    The main thread therefore blocks that signal, and another thread sends it after the work.
+    """
+
+    def wait_for_shutdown() -> None:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+        while signal.getsignal(signal.SIGTERM) is handle:
+            time.sleep(0.02)
+        finish()
+
+    def handle(*arguments: object) -> None:
+        is_current = signal.getsignal(signal.SIGTERM) is handle
+        if is_current and signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM]):
+            threading.Thread(target=wait_for_shutdown, name="larder-cache").start()
+        previous(*arguments)
+
+    return handle
+
+
+def on_event_loop(work: Callable[[], None]) -> None:
+    """Runs the work on the loop that has started this thread's call, if that came from Starlette or Django."""
+
+    async def run() -> None:
+        work()
+
+    if anyio := sys.modules.get("anyio.from_thread"):
+        with suppress(RuntimeError):
+            anyio.run(run)
+            return
+    if asgiref := sys.modules.get("asgiref.sync"):
+        with suppress(RuntimeError):
+            asgiref.async_to_sync(run)()

@@ -31,7 +31,7 @@ from django.views.decorators.cache import cache_page as plain_cache_page
 
 from ._frameworks import transaction_age
 from ._inputs import AUTHORIZATION, NOBODY, USER, Inputs
-from ._parts import Parts, bequeath
+from ._parts import Parts, bequeath, bequeath_keys
 from ._runtime import finish, log, now
 from ._stamps import Stamps
 from ._store import Entry
@@ -178,6 +178,7 @@ class Visit:
         self.path = {}
         for _ in range(LOOKUPS_MAX):
             name = self.cache.make_key(key + suffix)
+            bequeath_keys([name])
             entry = await store.peek(name)
             if entry.state != "down" and not entry.value and (detour := await self.detour(key, name)):
                 suffix = detour

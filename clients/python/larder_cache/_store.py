@@ -1,6 +1,7 @@
 """The commands for Larder, the fallback for other servers, and the meaning of their errors."""
 
 import math
+import os
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -9,16 +10,18 @@ from importlib.util import find_spec
 from itertools import chain
 from typing import Any, Literal
 
-from ._backlog import Group
+from ._backlog import CLEARS, VALUES, Group
 from ._codecs import TypedJson
 from ._connections import ask_patiently, is_in_memory
 from ._lifetime import Lifetime, Terms
+from ._locks import names_session
 from ._options import CacheError, Settings, TagsUnsupported
 from ._orphans import Orphan, Orphans
-from ._parts import Parts, builders
+from ._parts import Parts, bequeath, builders
 from ._requests import Requests, is_unknown, says
 from ._runtime import Command, Tasks, Threads, log, now
 from ._tags import TAGS_MAX, family, scoped_tags, with_families
+from ._writes import Since
 
 COUNTERS = (
     "hits",
@@ -42,6 +45,7 @@ WARNING_INTERVAL = 10
 AGE_MAX = 3600
 SERVER_LEASE = 10
 RESTS_MAX = 10_000
+SCAN_PAGE = 1000
 # One command with more keys would hold the server up for other clients.
 BATCH_MAX = 250
 # After a refused batch, each key gets a command of its own for this long.
@@ -255,6 +259,10 @@ class Store(Requests):
             self.old_until = now() + PROBE_INTERVAL
             for at, reply in zip(again, await self.ask_entries([names[at] for at in again], plain_options, shares)):
                 replies[at] = reply
+        for reply in replies if is_part else ():
+            # In place of its value, a missing part may have tags for the outer value.
+            if type(reply) is list and reply[0] in (b"miss", b"busy") and reply[1]:
+                bequeath([tag.decode() for tag in reply[1]])
         if not has_details and (again := [at for at, it in enumerate(replies) if lacks_details(it)]):
             self.wants_details = True
             for at, reply in zip(again, await self.ask_entries([names[at] for at in again], options)):
@@ -634,6 +642,16 @@ class Store(Requests):
             self.warn_once(NO_CHANGES)
         return [replies[name] for name in names]
 
+    async def repeat_changes(self, times: Mapping[str, float]) -> list[Any]:
+        """Repeats the deletions that began at these times."""
+        markers = self.backlog.markers
+        replies = await markers.delete(self, times) if markers and times else {}
+        plain = [name for name in times if name not in replies]
+        settled = [name for name, it in replies.items() if not isinstance(it, Exception)]
+        replies.update(zip(settled, await self.send_changes(settled, True)))
+        replies.update(zip(plain, await self.send_changes(plain, False)))
+        return [replies[name] for name in times]
+
     async def delete(self, names: Sequence[str], keeps: bool = False) -> int:
         """Invalidates keys, and the values that were built from them. Returns the number of deleted keys."""
         return await self.insist_on_each(list(dict.fromkeys(names)), partial(self.send_changes, keeps=keeps))
@@ -680,27 +698,43 @@ class Store(Requests):
             if await self.invalidate("TAGS", *tags[start : start + TAGS_MAX]) is None:
                 raise TagsUnsupported(NO_TAGS)
 
-    async def delete_matching(
-        self,
-        pattern: str,
-        socket_timeout: float = 0,
-        spared: Callable[[], Collection[str]] = tuple,
-        keeps_shared: bool = False,
-        page: int | None = None,
-    ) -> int:
+    async def delete_matching(self, pattern: str, keeps_shared: bool = False, page: int | None = None) -> int:
         """Returns the number of deleted keys. `page` is the COUNT of SCAN, if that is needed."""
         # A pass over all keys may take the whole `timeout`, which only a server that answers is given.
         await self.insist(partial(self.require_answer, pattern))
-        if not spared() and (count := await self.delete_on_server(pattern, socket_timeout, keeps_shared)) is not None:
+        if (count := await self.delete_on_server(pattern, 0, keeps_shared)) is not None:
             return count
+        return await self.scan(pattern, page or SCAN_PAGE, partial(self.delete_found, keeps_shared=keeps_shared))
+
+    async def repeat_pattern(self, group: Group, pattern: str, since: Since) -> None:
+        """The server's own pass is faster than SCAN, but cannot spare keys."""
+        await self.insist(partial(self.require_answer, pattern))
+        spared, keeps_shared = partial(self.backlog.writes.spared_by, pattern, since), group in (CLEARS, VALUES)
+        may_be_locks = group.kind == "matches" and self.backlog.markers is not None
+        taken_after = -math.inf if group == VALUES else since.time if may_be_locks else math.inf
+        needs_scan = group == VALUES or spared() or may_be_locks and not await self.is_region()
+        if needs_scan or await self.delete_on_server(pattern, self.backlog.sweep_timeout, keeps_shared) is None:
+
+            async def delete(names: list[str]) -> int:
+                names = [it for it in names if group != VALUES or not names_session(os.fsdecode(it))]
+                return await self.delete_found(names, keeps_shared, spared, taken_after)
+
+            await self.scan(pattern, SCAN_PAGE, delete)
+
+    async def is_region(self) -> bool:
+        """In a region, SCAN misses the keys that only other regions hold."""
+        [info] = await self.send([("INFO", "regions")])
+        return isinstance(info, dict) and bool(info.get("regions_enabled"))
+
+    async def scan(self, pattern: str, page: int, delete: Callable[[list[str]], Awaitable[int]]) -> int:
         count, names = 0, []
-        async for name in self.runtime.scan(pattern, page or 1000):
+        async for name in self.runtime.scan(pattern, page):
             is_queue = (QUEUE_MARK if isinstance(name, str) else QUEUE_MARK.encode()) in name
             if not is_queue:
                 names.append(name)
-            if len(names) == 1000:
-                count, names = count + await self.delete_found(names, spared, keeps_shared), []
-        return count + await self.delete_found(names, spared, keeps_shared)
+            if len(names) == SCAN_PAGE:
+                count, names = count + await delete(names), []
+        return count + await delete(names)
 
     async def require_answer(self, name: str) -> None:
         [reply] = await self.send([("EXISTS", name)], self.settings.deletion_timeout)
@@ -711,7 +745,14 @@ class Store(Requests):
         """Returns None if the keys must be found by SCAN."""
         return await self.invalidate("MATCH", pattern, socket_timeout=socket_timeout)
 
-    async def delete_found(self, names: list[str], spared: Callable[[], Collection[str]], keeps_shared: bool) -> int:
+    async def delete_found(
+        self,
+        names: list[str],
+        keeps_shared: bool,
+        spared: Callable[[], Collection[str]] = tuple,
+        taken_after: float = math.inf,
+    ) -> int:
+        """The keys that `add` has taken after that time stay."""
         if keeps_shared:
             # A region refuses this command on a shared key.
             replies = await self.send([("CACHE.GET", name, "LEASE", 0) for name in names])
@@ -719,7 +760,12 @@ class Store(Requests):
         # The process goes on writing while the pass runs, so this is asked as late as possible.
         kept = {form for it in spared() for form in (it, it.encode())}
         names = [name for name in names if name not in kept]
-        await self.unlink(names)
+        settled: dict[str, Any] = {}
+        if taken_after < math.inf and self.backlog.markers:
+            settled = await self.backlog.markers.delete(self, dict.fromkeys(map(os.fsdecode, names), taken_after))
+        for error in (it for it in settled.values() if isinstance(it, Exception)):
+            raise error
+        await self.unlink([name for name in names if os.fsdecode(name) not in settled])
         return len(names)
 
     async def invalidate(self, *selection: str, socket_timeout: float = 0) -> int | None:
