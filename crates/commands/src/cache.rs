@@ -15,6 +15,7 @@ mod write_through;
 
 use std::borrow::Cow;
 
+use larder_base::Slot;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_protocol::reply::Reply;
@@ -27,6 +28,7 @@ use larder_store::{Deadline, Keyspace, Kind, Text};
 
 use self::followed::Entry;
 pub use self::followed::Place;
+pub(crate) use self::followed::detach_copy;
 use self::options::{Details, GetOptions, SetOptions, Token};
 use self::selection::BAD_TAGS;
 use crate::args::Args;
@@ -378,14 +380,15 @@ fn read(
     let read_part = || keyspace.tags().read_part(ctx.keys.db(), key, ctx.keys.now());
     let change = options.is_part.then(read_part).flatten();
     let change = change.as_deref();
-    let (db, slot) = (ctx.keys.db(), ctx.keys.locate(key).slot);
+    let db = ctx.keys.db();
     let text = ctx.keys.read_string(key)?;
     let entry = match text.map(|text| (text, parts(text))) {
         Some((text, Err(_))) if options.is_part => return Ok(answer_plain(&mut ctx.reply, text)),
         found => found.map(|(_, entry)| entry).transpose()?,
     };
-    let entry =
-        entry.map(|(head, body)| Entry::checked(head, body, || Place { keyspace, db, slot }));
+    let entry = entry.map(|(head, body)| {
+        Entry::checked(head, body, || Place { keyspace, db, slot: Slot::of_key(key).get() })
+    });
     let head = entry.map(|it| it.head);
     let form = Form {
         has_lease: false,

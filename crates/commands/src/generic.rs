@@ -9,6 +9,7 @@ use larder_store::view::ScanLimits;
 use larder_store::{DbIndex, EventClass, RecordRef};
 
 use crate::args::Args;
+use crate::cache::detach_copy;
 use crate::context::{Context, Outcome};
 use crate::cost::{self, Cost};
 use crate::error::CommandError;
@@ -300,6 +301,7 @@ fn carry(ctx: &mut Context<'_>, from: &[u8], to: &[u8]) -> Result<(), CommandErr
     ctx.keys.contains(to);
     let record = ctx.keys.take_record(from).ok_or(CommandError::NO_SUCH_KEY)?;
     ctx.keys.put_record(record.with_key(to));
+    detach_copy(ctx, to);
     ctx.keys.signal(from, EventClass::Generic, "rename_from");
     ctx.keys.notify(to, EventClass::Generic, "rename_to");
     Ok(())
@@ -364,6 +366,7 @@ fn copy(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     let free = replace || !ctx.keys.contains(to);
     if free {
         ctx.keys.put_record(record);
+        detach_copy(ctx, to);
         ctx.keys.signal(to, EventClass::Generic, "copy_to");
     }
     ctx.keys.select(home);
@@ -400,6 +403,7 @@ fn move_key(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErr
             // That the key is new there is told first, as Redis does.
             ctx.keys.select(target);
             ctx.keys.put_record(record);
+            detach_copy(ctx, key);
             ctx.keys.select(home);
             ctx.keys.signal(key, EventClass::Generic, "move_from");
             ctx.keys.select(target);

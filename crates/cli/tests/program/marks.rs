@@ -74,7 +74,23 @@ fn only_entries_with_known_names_of_one_source_are_extended() {
     ];
     tags.iter().for_each(|(key, tags)| store_with(&server, key, &format!("TAGS {tags}")));
     server.ask([&b"RESTORE"[..], b"copy", b"0", server.ask("DUMP row").bytes()]);
+    server.ask("CONFIG SET value-compression lz4");
+    for key in ["old", "moved"] {
+        let token = server.ask(["CACHE.GET", key])[2].text();
+        server.ask(format!(
+            "CACHE.SET {key} {} TTL 36000000 TOKEN {token} TAGS 1 {ROW}",
+            "v".repeat(2000)
+        ));
+    }
+    server.connect().pipeline([
+        "COPY row twin",
+        "RENAME old new",
+        "MOVE moved 1",
+        "SELECT 1",
+        "MOVE moved 0",
+    ]);
     let at = beat(&server);
+    assert_eq!(["twin", "new", "moved"].map(|key| is_confirmed(&server, key, at)), [false; 3]);
     let confirmed = ["row", "table", "unknown", "bare", "two", "copy"]
         .map(|key| is_confirmed(&server, key, at));
     assert_eq!(confirmed, [true, true, false, false, false, false]);

@@ -2,11 +2,12 @@
 
 use larder_store::keyspace::tags::Sources;
 use larder_store::keyspace::tags::names::{
-    FOLLOWED_ABSENT, FOLLOWED_VALUE, STAMP, Stamp, TAGGED_ABSENT, TAGGED_VALUE,
+    self, FOLLOWED_ABSENT, FOLLOWED_VALUE, STAMP, Stamp, TAGGED_ABSENT, TAGGED_VALUE,
 };
-use larder_store::{DbIndex, Keyspace};
+use larder_store::{DbIndex, Keyspace, Readable, Text};
 
 use crate::cache_entry::Head;
+use crate::context::Context;
 
 /// Where an entry is stored.
 #[derive(Clone, Copy)]
@@ -67,5 +68,15 @@ impl<'e> Entry<'e> {
             true => Head { fresh_until: self.ttl_end, ..self.head },
             false => self.head,
         }
+    }
+}
+
+/// Makes sure that no mark extends what a command has just copied or moved to a key. It may have missed an invalidation on its way.
+/// Replicas and the AOF run the same command, and so need no effect for this.
+pub(crate) fn detach_copy(ctx: &mut Context<'_>, key: &[u8]) {
+    let text = ctx.keys.record(key).and_then(Readable::text_value);
+    if matches!(text, Some(Text::Bytes(text)) if names::is_followed(text)) {
+        let edited = ctx.keys.edit_string(key, |entry| names::detach(entry));
+        assert!(edited.is_ok(), "the key holds a string");
     }
 }
