@@ -318,22 +318,40 @@ class Leases(BaseCache):
         counts = [self._deleting(CLEARS, [it], partial(self._sweep, it, keeps_shared=True)) for it in patterns]
         return None if None in counts else True
 
-    def _writing(self, key: Any, version: int | None, write: Callable[[], Any], is_lock: bool, timeout: Any) -> Any:
+    def _writing(self, key: Any, version: int | None, write: Callable[[], Any], is_lock: bool) -> Any:
         store, name = self._engines.values.store, self._name(key, version)
-        # Django creates a session with `add`, and its deletion at a logout must last.
-        is_lock, began = is_lock and not is_session(key), now()
-        markers, ttl = store.backlog.markers, self._seconds(timeout) if is_lock else 0
-        if markers and ttl != 0 and not finish(markers.mark(store, name, ttl)):
-            return False
         was_lock = name in store.backlog.writes.locks
-        result = store.backlog.writes.record(name, write, is_lock)
-        if result and markers and was_lock and not is_lock:
-            finish(markers.unmark(store, name))
-        if result and ttl:
+        # Django creates a session with `add`, and its deletion at a logout must last.
+        result = store.backlog.writes.record(name, write, is_lock and not is_session(key))
+        if result and store.backlog.markers and was_lock and not is_lock:
+            finish(store.backlog.markers.unmark(store, name))
+        return result
+
+    def _adding(self, key: Any, value: Any, timeout: Any, version: int | None, plain: Callable[[], Any]) -> Any:
+        """Creates a key together with its marker. `plain` does without one."""
+        store, name, ttl = self._engines.values.store, self._name(key, version), self._seconds(timeout)
+        markers, expiry = store.backlog.markers, 0
+        request = markers and ttl != 0 and not is_session(key) and markers.adding(name, store.encode(value) or b"", ttl)
+
+        def add() -> Any:
+            nonlocal expiry
+            if not request:
+                return plain()
+            [reply] = finish(store.send([request], store.settings.deletion_timeout))
+            if not isinstance(reply, Exception):
+                expiry = reply or 0
+                return reply is not None
+            if not store.is_outage(reply):
+                return plain()
+            if not self._ignores_errors():
+                raise reply
+            store.warn("The cache's 'add' failed, and IGNORE_EXCEPTIONS is set", reply)
+            return None
+
+        result = self._writing(key, version, add, True)
+        if expiry:
             # The key may as well be a cached value, whose failed deletion must be repeated.
-            [expiry] = finish(store.send([("PEXPIRETIME", name)]))
-            if isinstance(expiry, int) and expiry > 0 and now() < began + ttl:
-                store.backlog.writes.take_lock(name, expiry)
+            store.backlog.writes.take_lock(name, expiry)
         return result
 
     def add(
@@ -345,9 +363,11 @@ class Leases(BaseCache):
         *args: Any,
         **options: Any,
     ) -> Any:
-        return self._writing(
-            key, version, partial(super().add, key, value, timeout, version, *args, **options), True, timeout
-        )
+        add = partial(super().add, key, value, timeout, version, *args, **options)
+        # With further arguments of django-redis, the request may be part of a pipeline.
+        if any([*args, *options.values()]):
+            return self._writing(key, version, add, True)
+        return self._adding(key, value, timeout, version, add)
 
     def set(
         self,
@@ -358,13 +378,10 @@ class Leases(BaseCache):
         *args: Any,
         **options: Any,
     ) -> Any:
-        return self._writing(
-            key,
-            version,
-            partial(super().set, key, value, timeout, version, *args, **options),
-            bool(options.get("nx")),
-            timeout,
-        )
+        write = partial(super().set, key, value, timeout, version, *args, **options)
+        if not args and [name for name, it in options.items() if it] == ["nx"]:
+            return self._adding(key, value, timeout, version, write)
+        return self._writing(key, version, write, bool(options.get("nx")))
 
     def set_many(
         self, data: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any

@@ -1,6 +1,6 @@
 """Keeps a repeated deletion of Django's back end from ending a lock or, if it empties the cache, a session.
 
-A lock looks like any other value, so `add` first writes the server's time into a *marker*: a further key in the same slot. Every
+A lock looks like any other value, so `add` also writes the server's time into a *marker*: a further key in the same slot. Every
 process can then tell that a key was taken after the deletion that it is repeating.
 """
 
@@ -16,10 +16,11 @@ SESSIONS, OTHER_SESSIONS = "django.contrib.sessions.cache", "django.contrib.sess
 MARKER_LIFE_MAX = 86_400
 TIME = "local time = redis.call('TIME') time = string.format('%s%06d', time[1], time[2]) "
 IS_ENTRY = r"redis.pcall('GETRANGE', KEYS[1], 0, 1) == 'L\1'"
-MARK = f"""
-if redis.call('EXISTS', KEYS[1]) == 1 and not ({IS_ENTRY}) then return 0 end
+ADD = f"""
+if redis.call('EXISTS', KEYS[1]) == 1 and not ({IS_ENTRY}) then return false end
 {TIME} redis.call('SET', KEYS[2], time, 'EX', ARGV[1])
-return 1"""
+redis.call('SET', KEYS[1], unpack(ARGV, 2))
+return math.max(0, tonumber(redis.pcall('PEXPIRETIME', KEYS[1])) or 0)"""
 # With the time 0, this also spares the locks of redis-py, whose tokens have 32 hexadecimal digits.
 DELETE_IF_OLDER = f"""
 local start = redis.pcall('GETRANGE', KEYS[1], 0, 32)
@@ -32,7 +33,6 @@ return redis.call('DEL', KEYS[1])"""
 class Requests(Protocol):
     """A cache's store, as far as markers need it."""
 
-    def is_failing(self, name: str) -> bool: ...
     def is_outage(self, error: Exception) -> bool: ...
     async def send(self, commands: Sequence[Command]) -> list[Any]: ...
 
@@ -52,14 +52,13 @@ class Markers:
         forms, key_slot = (f"{self.prefix}{{{name}}}", self.prefix + name), import_module("redis.crc").key_slot
         return next((it for it in forms if key_slot(it.encode()) == key_slot(name.encode())), None)
 
-    async def mark(self, requests: Requests, name: str, ttl: float | None) -> bool:
-        """Precedes `add`, and returns False if the key is taken. After an error, `add` goes ahead without a marker."""
-        if not (marker := self.of(name)) or requests.is_failing(name):
-            return True
-        [reply] = await requests.send(
-            [("EVAL", MARK, 2, name, marker, int(min(ttl or MARKER_LIFE_MAX, MARKER_LIFE_MAX)) + 1)]
+    def adding(self, name: str, data: bytes, ttl: float | None) -> Command | None:
+        """The request for `add`. Its reply is nil if the key is taken, and otherwise the key's expiry time or 0."""
+        life, expiry = (
+            int(min(ttl or MARKER_LIFE_MAX, MARKER_LIFE_MAX)) + 1,
+            ("PX", math.ceil(ttl * 1000)) if ttl else (),
         )
-        return bool(reply != 0)
+        return ("EVAL", ADD, 2, name, marker, life, data, *expiry) if (marker := self.of(name)) else None
 
     async def unmark(self, requests: Requests, name: str) -> None:
         """Follows the write of a value over a key from `add`."""
