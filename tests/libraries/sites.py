@@ -23,7 +23,8 @@ DJANGO = " ".join(f"{name}=={version(name)}" for name in ["django", "gunicorn"])
 NEXT = "next@16.5.3 react@19.3.1 react-dom@19.3.1"
 # A busy machine must not look like an outage or a hung render.
 MAX_WAIT = 20
-PATIENT = f'"shop", {{ maxWait: {MAX_WAIT}, requestTimeout: 5 }})'
+# No hold-off ends during a run, because its further render would count in a later scene.
+PATIENT = f'"shop", {{ maxWait: {MAX_WAIT}, requestTimeout: 5, holdoff: 3600 }})'
 READ_TIME = 0.3
 
 

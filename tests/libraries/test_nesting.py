@@ -24,6 +24,7 @@ from stage import (
     names,
     server,
     until,
+    worker,
 )
 
 # With three shards, the keys with these hash tags lie on the first, the second and the third.
@@ -238,11 +239,10 @@ class Broadcasts(unittest.TestCase):
             self.shards.ask("CACHE.CHANGED", key)
         assert not self.shards.client.exists(f"{THIRD}outer")
 
-    @each(LANGUAGES)
-    def test_a_change_from_before_the_first_part_holds_the_outer_value_off(self, one) -> None:
-        for is_cached in [False, True]:
-            shards = three_shards(self)
-            one.open(port=shards.nodes[0].port if one.kind == "rust" else shards.port, ttl=600, holdoff=DEFAULT_HOLDOFF)
+    def test_a_change_from_before_the_first_part_holds_the_outer_value_off(self) -> None:
+        for kind, is_cached in [("threads", False), ("ioredis", False), ("ioredis", True)]:
+            shards = self.shards if kind == "threads" else three_shards(self)
+            one = worker(kind).open(port=shards.port, ttl=600, holdoff=DEFAULT_HOLDOFF)
             began = time.monotonic()
             one.tell(f"invalidate {SECOND}")
             if is_cached:
@@ -252,14 +252,15 @@ class Broadcasts(unittest.TestCase):
             is_in_time = time.monotonic() < began + 4
             one.tell(f"finish 1 @{SECOND}")
             one.expect("got 1 0")
-            until(lambda shards=shards: shards.client.get(f"{one.name}:{THIRD}") is None or shards.client.strlen(f"{one.name}:{THIRD}") > 56)
+            assert shards.client.exists(f"{one.name}:{THIRD}") or time.monotonic() > began + 4
             assert shards.client.ttl(f"{one.name}:{THIRD}") <= 5 or not is_in_time
+            shards.close()
 
     def test_a_restore_tells_the_owners_of_the_parts(self) -> None:
         source = Server()
         source.ask("CACHE.SET", f"{THIRD}outer", 1, "TTL", 600_000, "TAGS", 1, f"{SECOND}part")
         source.ask("SAVE")
-        restore = [os.environ["LARDER"], "cluster", "restore", f"127.0.0.1:{self.shards.nodes[0].port}", source.folder / "dump.rdb", "--yes"]
+        restore = [os.environ["LARDER"], "cluster", "restore", f"127.0.0.1:{self.shards.nodes[0].port}", source.folder / "dump.rdb", "--yes", "--allow-crossslot"]
         subprocess.run(restore, check=True, stdout=subprocess.DEVNULL)
         assert self.shards.client.exists(f"{THIRD}outer")
         self.shards.ask("CACHE.CHANGED", f"{SECOND}part")

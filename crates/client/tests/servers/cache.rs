@@ -311,7 +311,7 @@ async fn without_its_server_the_loader_serves() {
 async fn one_invalidation_reaches_stamped_and_indexed_tags() {
     let server = Setup::subject().start();
     let client = server.client().await;
-    let (cache, loads) = (cache(&client, "c", true), Arc::new(AtomicU64::new(0)));
+    let (cache, loads) = (cache(&client, "c", false), Arc::new(AtomicU64::new(0)));
     let tagged = policy().tags(&["all"]);
     server.ask([
         "CACHE.SET",

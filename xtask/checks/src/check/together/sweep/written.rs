@@ -67,6 +67,7 @@ const LINES: &[(&str, Check, &str)] = &[
     ("cache.changed", Exact, "CACHE.CHANGED $K0"),
     ("cache.mark", Answered, "CACHE.MARK pg/none REPORT ; CACHE.MARK pg/none FORGET"),
     ("cache._mark", Answered, "CACHE._MARK OWNED slots pg/none REPORT"),
+    ("cache.ticket", Answered, "CACHE.TICKET $K0"),
     ("cache._part", Answered, "CACHE._PART OWNED slots CHECK"),
     ("ft.create", Answered, "FT.CREATE sweep PREFIX 1 sweep: SCHEMA g TAG ; FT.DROPINDEX sweep DD"),
     ("ft._createifnx", Answered, "FT._CREATEIFNX sweep PREFIX 1 sweep: SCHEMA g TAG ; FT._DROPINDEXIFX sweep"),
