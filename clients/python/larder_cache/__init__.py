@@ -4,6 +4,7 @@ from ._api import AsyncCache, Cache, CachedFunction
 from ._codecs import Codec, TypedJson
 from ._options import CacheError, CacheTimeout, Options, TagsUnsupported
 from ._parts import add_tags
+from ._postgres import Table
 from ._rows import Record, Row
 from ._write_behind import AsyncWriteBehind, WriteBehind
 from ._write_queue import Change, DeadLetter
@@ -21,6 +22,7 @@ __all__ = [
     "Options",
     "Record",
     "Row",
+    "Table",
     "TagsUnsupported",
     "TypedJson",
     "WriteBehind",

@@ -14,6 +14,7 @@ from ._runtime import Tasks, Threads, Work, finish
 from ._store import Store
 from ._tags import shared_scope
 from ._templates import Template
+from ._waiting import WAIT, wait_for_follower
 
 K = TypeVar("K", bound=Key)
 V = TypeVar("V")
@@ -182,6 +183,10 @@ class Cache:
         """Invalidates this cache's keys that match a glob pattern. The server examines all of its keys."""
         finish(self._engine.invalidate_matching(pattern))
 
+    def wait_for_follower(self, connection: Any, timeout: Seconds = WAIT) -> bool:
+        """Commits the connection, and waits until the follower has invalidated what the commits so far have outdated. Returns False after the timeout."""
+        return finish(wait_for_follower(self._engine, connection, timeout))
+
     def close(self) -> None:
         """Ends the background work and its connections, but not the client. It sends the queued invalidations, and raises `CacheError` if one of its own remains."""
         finish(self._engine.close())
@@ -325,6 +330,10 @@ class AsyncCache:
     async def invalidate_matching(self, pattern: str) -> None:
         """Invalidates this cache's keys that match a glob pattern. The server examines all of its keys."""
         await self._engine.invalidate_matching(pattern)
+
+    async def wait_for_follower(self, connection: Any, timeout: Seconds = WAIT) -> bool:
+        """Commits the connection, and waits until the follower has invalidated what the commits so far have outdated. Returns False after the timeout."""
+        return await wait_for_follower(self._engine, connection, timeout)
 
     async def close(self) -> None:
         """Ends the background work and its connections, but not the client. It sends the queued invalidations, and raises `CacheError` if one of its own remains."""

@@ -21,6 +21,7 @@ from ._frameworks import before_child_exit, before_sigterm
 from ._globs import matching
 from ._locks import Markers, names_session
 from ._options import TagsUnsupported
+from ._postgres import is_followed
 from ._runtime import Command, Deadline, Tasks, Threads, log, now
 from ._tags import family
 from ._writes import Since, Writes
@@ -209,7 +210,8 @@ class Backlog:
     def has_any_tag(self, tags: Sequence[str]) -> bool:
         """An entry may have inherited keys, and tags of any scope. A family counts as soon as an item of any kind is queued."""
         groups = self.groups.copy()
-        if groups and any(family(tag) == tag for tag in tags) or any(tag in groups.get(KEYS, ()) for tag in tags):
+        has_family = groups and any(family(tag) == tag and not is_followed(tag) for tag in tags)
+        if has_family or any(tag in groups.get(KEYS, ()) for tag in tags):
             return True
         for (kind, *scopes), items in groups.items():
             for scope in (it for it in scopes if kind == "tags" and it is not None):

@@ -6,6 +6,7 @@ import threading
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 
+from ._postgres import is_followed
 from ._runtime import now
 
 CHANGES_MAX = 20_000
@@ -24,7 +25,7 @@ class Changes:
         self.lock = threading.Lock()
 
     def note(self, kind: str, items: Iterable[str]) -> None:
-        """The kinds are `key`, `tag`, `scope` for any tag of a scope, and `prefix` for any pattern of a cache."""
+        """The kinds are `key`, `tag`, `scope` for any tag of a scope, `prefix` for any pattern of a cache, and `followed` for any row."""
         if not self.is_wanted:
             return
         with self.lock:
@@ -38,6 +39,7 @@ class Changes:
         """An entry whose tags are unknown may have any of its scope."""
         marks = [("scope", scope)] if tags is None else [("tag", tag) for tag in tags]
         marks += [("key", name), *(("prefix", name[: at + 1]) for at, letter in enumerate(name) if letter == ":")]
+        marks += [("followed", "")] if any(map(is_followed, tags or ())) else []
         with self.lock:
             return max(self.times.get(mark, self.floor) for mark in marks)
 

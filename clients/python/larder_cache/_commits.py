@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Hashable
 from contextlib import ExitStack
+from functools import partial
 from importlib import import_module
 from typing import Any
 from weakref import WeakKeyDictionary, ref
@@ -65,6 +66,8 @@ class Transaction:
 
 
 transactions: WeakKeyDictionary[Any, ref[Transaction]] = WeakKeyDictionary()
+# Further wrappers of Django's statements.
+observers: list[Callable[..., Any]] = []
 
 
 def known_transaction(connection: Any) -> Transaction | None:
@@ -92,6 +95,8 @@ def on_commit(work: Callable[[], None], using: str | None) -> None:
 
 def note_statement(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: dict[str, Any]) -> Any:
     transaction_of(context["connection"])
+    for observer in observers:
+        execute = partial(observer, execute)
     return execute(sql, params, many, context)
 
 

@@ -93,7 +93,7 @@ class Core:
     def handed(self, entry: Entry, tags: Sequence[str]) -> Entry:
         """Every value passes here on its way to a caller, which may be building another."""
         if builders():
-            bequeath([*(entry.tags or ()), *self.scoped(tags)])
+            bequeath([*(entry.tags or ()), *self.scoped(tags)], entry.as_of)
         return entry
 
     def hand_tags(self, own: Iterable[str], inherited: Iterable[str] = ()) -> None:

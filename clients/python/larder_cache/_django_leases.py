@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from asgiref.sync import sync_to_async
@@ -30,10 +31,11 @@ from ._requests import KNOWN_OUTAGE
 from ._runtime import Threads, finish, log, now
 from ._store import Store
 from ._tags import shared_scope
+from ._waiting import WAIT, wait_for_follower
 from ._writes import Since
 
 # Local copies would miss what plain commands change.
-OPTIONS = {*TIMES, "max_loads", "max_fallback_loads", "on_event", "take_leases"} - {"local_ttl", "outage_ttl"}
+OPTIONS = {*TIMES, "follow", "max_loads", "max_fallback_loads", "on_event", "take_leases"} - {"local_ttl", "outage_ttl"}
 # Before release 8, redis-py waits for ever by default.
 TIMEOUTS = {"socket_timeout": 5, "socket_connect_timeout": 5}
 # The lease of a page is not extended, because a response may be dropped without being rendered.
@@ -130,8 +132,9 @@ class Leases(BaseCache):
         version: int | None = None,
         *,
         tags: Sequence[str] = (),
+        follow: bool | str | None = None,
     ) -> Any:
-        """A value with tags is returned only by this method, and is missing to `get`."""
+        """A value with tags or `follow` is returned only by this method, and is missing to `get`."""
         ttl = self._seconds(timeout)
         if ttl == 0:
             return super().get_or_set(key, default, timeout, version)
@@ -143,8 +146,9 @@ class Leases(BaseCache):
             return default() if callable(default) else default
 
         call = Call(load, Lifetime(ttl or math.inf, 0), tags, store.settings.timeout)
+        call.follow = store.settings.follow if follow is None else follow
         # Without a lease, no tag could invalidate the value. And a transaction must not read what it has invalidated.
-        if tags and (not self.takes_leases or self.renders.store.hides(name)):
+        if (tags or call.follow) and (not self.takes_leases or self.renders.store.hides(name)):
             with self._engines.values.uncached(tags):
                 return load(name)
         value = finish(self._engines.values.get(name, call))
@@ -162,6 +166,11 @@ class Leases(BaseCache):
         self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, **options: Any
     ) -> Any:
         return await sync_to_async(self.get_or_set)(key, default, timeout, version, **options)
+
+    def wait_for_follower(self, connection: Any = None, timeout: float = WAIT) -> bool:
+        """Waits until the follower has invalidated what the commits so far have outdated. Returns False after the timeout."""
+        connection = connection or import_module("django.db").connection
+        return finish(wait_for_follower(self._engines.values, connection, timeout))
 
     def delete_on_commit(self, key: Any, version: int | None = None, using: str | None = None) -> None:
         """Deletes a key when the transaction of the database `using` commits, or at once outside a transaction.

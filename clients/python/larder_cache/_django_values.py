@@ -77,7 +77,7 @@ class PlainValues(Store):
 
     def tags_to_store(self, own: Sequence[str], parts: Parts, entries: Iterable[Entry]) -> list[str]:
         """The keys of its parts alone do not make a value an entry, which `get` could not read."""
-        return super().tags_to_store(own, parts, entries) if own or parts.inherited - parts.keys else []
+        return super().tags_to_store(own, parts, entries) if own or parts.follow or parts.inherited - parts.keys else []
 
     def encode(self, value: Any) -> bytes:
         data: object = self.settings.codec.dumps(value)

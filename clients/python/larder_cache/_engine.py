@@ -18,6 +18,7 @@ from weakref import WeakSet
 from ._backlog import KEYS, Author, Group, backlogs
 from ._changes import changes
 from ._core import Core, Key
+from ._following import watch_queries
 from ._frameworks import django_transaction, is_in_transaction, open_transactions, watch_transactions
 from ._globs import escaped
 from ._lifetime import Lifetime, Seconds, Ttl
@@ -30,7 +31,7 @@ from ._refreshes import Refreshes
 from ._replicas import Replicas
 from ._requests import KNOWN_OUTAGE
 from ._runtime import Command, Threads, Work, finish, log, now
-from ._store import Entry, Outcome, Store, TagsOf, refuse_shared
+from ._store import UNLOADED, Entry, Outcome, Store, TagsOf, refuse_shared
 from ._tags import tag_of_key, with_families
 from ._writes import Since
 
@@ -68,6 +69,8 @@ class Engine(Core):
         store.backlog.join(self)
         engines.add(self)
         watch_transactions()
+        if self.settings.follow:
+            watch_queries()
 
     def reset(self) -> None:
         super().reset()
@@ -347,8 +350,13 @@ class Engine(Core):
         common = tuple(dict.fromkeys([*scoped, *inherited]))
         return lambda name: self.with_declared(keys[name], name, common, scoped)
 
+    def refuse_writes(self) -> None:
+        if self.settings.follow:
+            raise TypeError(UNLOADED)
+
     async def put(self, values: Mapping[Any, Any], ttl: Ttl | None, stale: Seconds | None, tags: Sequence[str]) -> None:
         self.check_open()
+        self.refuse_writes()
         if keys := {self.name(key): key for key in values}:
             by_name = {name: values[key] for name, key in keys.items()}
             lifetime, tags_of = self.lifetime(values, ttl, stale), self.tags_of(keys, tags)
@@ -367,6 +375,7 @@ class Engine(Core):
             raise TypeError(
                 "a cache with a WriteBehind takes no write_through, because an older queued write would undo it: call its write"
             )
+        self.refuse_writes()
         name, lifetime = self.name(key), self.lifetime([key], ttl, stale)
         # An invalid tag is refused before the write.
         self.scoped(checked_tags(tags))

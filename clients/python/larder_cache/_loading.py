@@ -8,10 +8,12 @@ from typing import Any
 
 from ._core import Core
 from ._crowd import Crowd, Running
+from ._following import inherit_earlier, inherit_earlier_in_task, sqlalchemy_links, watch_queries
 from ._frameworks import as_request, transaction_age
 from ._lifetime import Lifetime, Terms
 from ._options import CacheTimeout
 from ._parts import Parts, builders
+from ._postgres import is_followed
 from ._runtime import Tasks, now
 from ._store import Entry, Outcome
 
@@ -32,13 +34,15 @@ def checked_tags(tags: Sequence[str]) -> Sequence[str]:
 
 
 class Call:
-    __slots__ = ("began", "deadline", "is_batch", "is_warming", "lifetime", "loader", "outcomes", "tags")
+    __slots__ = ("began", "deadline", "follow", "is_batch", "is_warming", "lifetime", "loader", "outcomes", "tags")
 
     def __init__(self, loader: Callable[[Any], Any], lifetime: Lifetime, tags: Sequence[str], timeout: float) -> None:
         self.loader = loader
         self.lifetime = lifetime
         self.tags = checked_tags(tags)
         self.is_batch = self.is_warming = False
+        # None stands for the cache's option.
+        self.follow: bool | str | None = None
         self.outcomes: dict[str, Outcome] = {}
         self.began = now()
         self.deadline = self.began + timeout
@@ -65,11 +69,13 @@ class Load:
     ) -> None:
         self.engine, self.store, self.call, self.keys, self.entries = engine, engine.store, call, keys, entries
         self.outer = outer_loads()
-        self.parts = Parts(call.tags)
+        self.parts = Parts(call.tags, engine.settings.follow if call.follow is None else call.follow)
+        # Only the caller's own task can tell which connections it uses.
+        self.links = sqlalchemy_links() if self.parts.follow else ()
         self.is_done = False
         self.done: Any = None
         self.renewal: Any = None
-        created = now()
+        created = self.created = now()
         self.waited = created - call.began
         self.age = transaction_age()
         self.permits = engine.fallback_loads
@@ -263,20 +269,30 @@ class Load:
                     values, is_newest = await self.engine.fetch(call.loader, keys, call.is_batch, is_cut_off)
         else:
             with self.parts:
+                if self.parts.follow:
+                    await self.inherit_earlier()
                 values, is_newest = await self.engine.fetch(call.loader, keys, call.is_batch, is_cut_off)
         self.keep()
         return await self.store_values(values, began, is_newest)
+
+    async def inherit_earlier(self) -> None:
+        watch_queries()
+        if isinstance(self.store.runtime, Tasks):
+            await inherit_earlier_in_task(self.links)
+        else:
+            inherit_earlier(self.links, True)
 
     async def store_values(self, values: dict[str, Any], began: float, is_newest: bool) -> dict[str, Entry]:
         call, store = self.call, self.store
         own_tags = self.engine.scoped(self.parts.own) if self.parts.own else []
         common = (
             tuple(store.tags_to_store(own_tags, self.parts, self.entries.values()))
-            if own_tags or self.parts.inherited
+            if own_tags or self.parts.inherited or self.parts.follow
             else ()
         )
         # A refresh in the background has a transaction of its own.
-        lag = store.lag_options(0 if self.is_background else self.age, not call.is_warming)
+        age = max(0 if self.is_background else self.age, self.created - self.parts.as_of)
+        lag = store.lag_options(age, not call.is_warming)
         loaded: dict[str, Entry] = {}
         storable: dict[str, Entry] = {}
         declined: dict[str, Entry] = {}
@@ -287,6 +303,8 @@ class Load:
             tags = self.engine.with_declared(self.keys[name], name, common, own_tags)
             entry = loaded[name] = Entry("hit", began, data, old.token, store.decode(data), lease=old.lease)
             entry.tags = [*(tags or common), *self.parts.inherited]
+            if entry.tags and any(map(is_followed, entry.tags)):
+                entry.as_of = self.created - age
             chosen = call.lifetime.of(values[name], tags or (), lag)
             entry.fresh_until = now() + chosen.ttl if chosen else -math.inf
             if not chosen or tags is None or not store.accepts_tags(tags):

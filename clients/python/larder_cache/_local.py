@@ -6,6 +6,7 @@ from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 
 from ._listener import SILENCE, Listener
+from ._postgres import is_followed
 from ._runtime import now
 from ._store import Entry, Store
 
@@ -20,6 +21,8 @@ class TagChanges:
 
     def __init__(self) -> None:
         self.last, self.changed_at = -math.inf, [-math.inf] * GROUPS
+        # When a writer has last waited for the follower.
+        self.followed_at = -math.inf
 
     def note(self, tags: Iterable[str]) -> None:
         for tag in tags:
@@ -27,6 +30,8 @@ class TagChanges:
         self.last = now()
 
     def outdate(self, entry: Entry) -> bool:
+        if entry.valid_at <= self.followed_at and any(map(is_followed, entry.tags or ())):
+            return True
         return entry.valid_at <= self.last and any(
             entry.valid_at <= self.changed_at[hash(tag) % GROUPS] for tag in entry.tags or ()
         )

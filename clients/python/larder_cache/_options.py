@@ -51,6 +51,7 @@ class Options(TypedDict, total=False):
     tags: KeyTags
     codec: Codec
     tag_scope: str
+    follow: bool | str
     holdoff: Seconds
     max_wait: Seconds
     timeout: Seconds
@@ -79,6 +80,7 @@ class Settings:
     tags: KeyTags = ()
     codec: Codec = field(default_factory=DefaultCodec)
     tag_scope: str | None = None
+    follow: bool | str = False
     holdoff: float = HOLDOFF
     max_wait: float = MAX_WAIT
     timeout: float = 30
@@ -101,6 +103,8 @@ class Settings:
 
     def __post_init__(self) -> None:
         Lifetime(1 if self.ttl is None else self.ttl, self.stale)
+        if not isinstance(self.follow, bool | str) or self.follow == "":
+            raise TypeError("follow must be True, False, or the name that the follower has got with --name")
         if isinstance(self.tags, str):
             raise TypeError("tags must be a list of strings, or a function")
         for tag in () if callable(self.tags) else self.tags:

@@ -29,6 +29,7 @@ from django.utils.cache import (
 )
 from django.views.decorators.cache import cache_page as plain_cache_page
 
+from ._following import inherit_earlier, sqlalchemy_links, watch_queries
 from ._frameworks import transaction_age
 from ._inputs import AUTHORIZATION, NOBODY, USER, Inputs
 from ._parts import Parts, bequeath, bequeath_keys
@@ -128,18 +129,16 @@ class Verdict(CacheMiddleware):
 class Visit:
     """One request for a cached view."""
 
-    def __init__(self, request: Any, verdict: Verdict, tags: Sequence[str], stale: float) -> None:
+    def __init__(
+        self, request: Any, verdict: Verdict, tags: Sequence[str], stale: float, follow: bool | str | None
+    ) -> None:
         # A REST framework wraps Django's request.
-        self.request, self.verdict, self.parts, self.stale = (
-            getattr(request, "_request", request),
-            verdict,
-            Parts(tags),
-            stale,
-        )
+        self.request, self.verdict, self.stale = getattr(request, "_request", request), verdict, stale
         self.cache = caches[verdict.cache_alias]
         self.renders, self.name, self.entry = self.cache.renders, "", Entry("down")
+        self.parts = Parts(tags, self.renders.engine.settings.follow if follow is None else follow)
         self.key, self.has_ended, self.began = "", False, now()
-        self.age = transaction_age()
+        self.age, self.leased_at = transaction_age(), self.began
         # The keys that led to this request's own, with what their pages vary on.
         self.path: dict[str, list[str]] = {}
         self.outer: tuple[Visit, ...] = getattr(self.request, "_larder_visits", ())
@@ -165,6 +164,10 @@ class Visit:
             if hasattr(response, "_larder_revalidates") and not self.outer:
                 return get_conditional_response(request, etag=response.get("ETag"), response=response)
             return response
+        self.age, self.leased_at = transaction_age(), now()
+        if self.parts.follow:
+            with self.parts:
+                inherit_earlier(sqlalchemy_links(), True)
         store.count("hits" if self.entry.value else "misses")
         store.count("loads")
         if not self.entry.owns_lease():
@@ -212,7 +215,7 @@ class Visit:
 
     def page_of(self, entry: Entry) -> Any:
         names, _, stored, response = entry.value
-        bequeath(entry.tags or ())
+        bequeath(entry.tags or (), entry.as_of)
         for outer in self.outer:
             outer.inputs.read.update(it for it in names if not it.startswith(STAMPED))
         if entry.is_stale:
@@ -336,7 +339,7 @@ class Visit:
         undo_revalidation(response)
         has_lifetime = response.has_header("Expires") or "max-age" in response.get("Cache-Control", "").lower()
         verdict.process_response(self.request, response)
-        if verdict.ttl > 0 and not has_lifetime and (self.parts.own or self.parts.inherited):
+        if verdict.ttl > 0 and not has_lifetime and (self.parts.own or self.parts.inherited or self.parts.follow):
             require_revalidation(response)
         is_public = "public" in response.get("Cache-Control", "").lower()
         # Caches downstream know only whole headers, and on a hit the session's middleware adds nothing.
@@ -350,7 +353,8 @@ class Visit:
                 dict.fromkeys([*verdict.headers, *used, *([] if is_public else [AUTHORIZATION, USER]), STAMPED + stamp])
             )
             page = (names, variant(self.inputs, names), time.time(), response)
-            finish(self.renders.write(self.name, self.entry, page, verdict.ttl, self.stale, self.parts, self.age))
+            age = max(self.age, self.leased_at - self.parts.as_of)
+            finish(self.renders.write(self.name, self.entry, page, verdict.ttl, self.stale, self.parts, age))
             finish(self.renders.put_signposts(self.path, verdict.ttl + self.stale))
         else:
             finish(
@@ -368,17 +372,22 @@ def cache_page(
     key_prefix: str | None = None,
     tags: Tags = (),
     stale: float = 0,
+    follow: bool | str | None = None,
 ) -> Callable[[View], View]:
     """`tags` are format strings for the view's arguments, or a function that takes the request and those arguments.
 
     For `stale` seconds after the timeout, one request renders the page while the others get the old one. That request gets it too if its view raises.
+    `follow` replaces the back end's option of that name.
     """
     if stale < 0:
         raise ValueError("stale must be at least 0")
 
+    if follow:
+        watch_queries()
+
     def decorate(view: View) -> View:
         # With another back end, as in tests, no tag could invalidate a page.
-        plain = view if tags else plain_cache_page(timeout, cache=cache, key_prefix=key_prefix)(view)
+        plain = view if tags or follow else plain_cache_page(timeout, cache=cache, key_prefix=key_prefix)(view)
 
         def begin(request: Any, args: Any, kwargs: Any) -> Visit | None:
             verdict = Verdict(view, page_timeout=timeout, cache_alias=cache, key_prefix=key_prefix)
@@ -387,7 +396,7 @@ def cache_page(
             names = tags(request, *args, **kwargs) if callable(tags) else [tag.format(*args, **kwargs) for tag in tags]
             if isinstance(tags, str) or isinstance(names, str):
                 raise TypeError("tags must be a list of strings")
-            return Visit(request, verdict, names, stale)
+            return Visit(request, verdict, names, stale, follow)
 
         def serve(request: Any, /, *args: Any, **kwargs: Any) -> Any:
             if not (visit := begin(request, args, kwargs)):

@@ -1,5 +1,6 @@
 """Collects the tags of a value or a page while it is being built, so that it inherits the keys and tags of what it reads."""
 
+import math
 from collections.abc import Iterable
 from contextvars import ContextVar
 
@@ -9,8 +10,12 @@ from ._tags import tag_of_key
 class Parts:
     """`own` tags get the scope of their cache. `inherited` ones have that of the part's."""
 
-    def __init__(self, own: Iterable[str]) -> None:
-        self.own = list(own)
+    def __init__(self, own: Iterable[str], follow: bool | str = False) -> None:
+        self.own, self.follow = list(own), follow
+        # The time of its oldest data, if that is known to precede its start.
+        self.as_of = math.inf
+        # With `follow`, the source of each connection that it has used, or None if that cannot be followed.
+        self.sources: dict[int, str | None] = {}
         self.inherited: set[str] = set()
         # Those of the inherited tags that stand for keys.
         self.keys: set[str] = set()
@@ -36,9 +41,10 @@ def builders() -> tuple[Parts, ...]:
     return parts and tuple(it for it in parts if it.is_open)
 
 
-def bequeath(tags: Iterable[str]) -> None:
-    for parts in builders():
+def bequeath(tags: Iterable[str], as_of: float = math.inf, heirs: Iterable[Parts] | None = None) -> None:
+    for parts in builders() if heirs is None else heirs:
         parts.inherited.update(tags)
+        parts.as_of = min(parts.as_of, as_of)
 
 
 def bequeath_keys(names: Iterable[str]) -> None:

@@ -18,6 +18,7 @@ from ._locks import names_session
 from ._options import CacheError, Settings, TagsUnsupported
 from ._orphans import Orphan, Orphans
 from ._parts import Parts, bequeath, builders
+from ._postgres import UNKNOWN, is_followed
 from ._requests import Requests, is_unknown, says
 from ._runtime import Command, Tasks, Threads, log, now
 from ._tags import TAGS_MAX, family, scoped_tags, with_families
@@ -68,6 +69,10 @@ NO_TAGS = "tags need Larder on every node"
 OLD_SERVER = "syntax error"
 NO_CHANGES = "The user may not run CACHE.CHANGED, so the invalidation of a key does not reach the values that were built from it."
 CONFINED = "The user may invalidate only the tags of this cache, so those of other caches stay. Set 'tag_scope' if that is intended."
+NO_MARK = "A followed value was not stored, because that needs Larder 0.9"
+UNLOADED = (
+    "a followed value can only be loaded, because nothing tells how old a written one is: write to the database alone"
+)
 # Gives the tags of a key with their scopes, or None if they are unknown.
 TagsOf = Callable[[str], tuple[str, ...] | None]
 # What has become of a loaded value. The server refuses it if its lease has ended.
@@ -93,6 +98,8 @@ class Entry:
     fresh_until: float = math.inf
     # With their scopes, or None if the read has not asked for them.
     tags: Sequence[str] | None = None
+    # The last time at which a value with the follower's tags was known to be current.
+    as_of: float = math.inf
 
     def owns_lease(self) -> bool:
         return bool(self.token and not self.lease)
@@ -438,6 +445,8 @@ class Store(Requests):
                 entry.is_stale, entry.fresh_until = not data[0], sent + data[0] / 1000
                 if len(data) > 3:
                     entry.tags = [tag.decode(errors="replace") for tag in data[3]]
+                if len(data) > 4:
+                    entry.as_of = sent - data[4] / 1000
             elif HAS_LZ4 and data and len(data) > LARGE:
                 self.wants_details = True
             if entry.data is not None:
@@ -480,10 +489,12 @@ class Store(Requests):
     def tags_to_store(self, own: Sequence[str], parts: Parts, entries: Iterable[Entry]) -> list[str]:
         """A server without tags cannot have stored the tagged parts, so those lie elsewhere and are out of reach."""
         has_tags = any(entry.token for entry in entries)
-        return list(dict.fromkeys([*own, *parts.inherited])) if has_tags else list(own)
+        tags = list(dict.fromkeys([*own, *(it for it in parts.inherited if has_tags or is_followed(it))]))
+        # The loader may have used a driver whose queries are not seen.
+        return [*tags, UNKNOWN] if parts.follow and not any(map(is_followed, tags)) else tags
 
     def lag_options(self, age: float, holds_off: bool) -> Command:
-        """`age` is that of the transaction in which the load has begun."""
+        """The data may be `age` older than the lease."""
         holdoff = self.settings.holdoff if holds_off else 0
         options: Command = (b"HOLDOFF", millis(holdoff)) if holdoff else ()
         return (*options, b"AGE", millis(min(age, AGE_MAX))) if age else options
@@ -517,7 +528,10 @@ class Store(Requests):
         options: Command = (b"TTL", millis(ttl), b"JITTER", round(self.settings.jitter * 100))
         if stale:
             options += ("STALE", millis(stale))
-        if lag and now() >= self.old_until:
+        if tags and any(map(is_followed, tags)):
+            # A server of release 0.8 would keep the value for its whole TTL, and must refuse it for this option.
+            options += lag if b"AGE" in lag else (*lag, b"AGE", 0)
+        elif lag and now() >= self.old_until:
             options += lag
         if is_absent:
             options += ("ABSENT",)
@@ -532,6 +546,8 @@ class Store(Requests):
             chosen = {}
             for name, value in values.items():
                 tags = tags_of(name)
+                if tags and any(map(is_followed, tags)):
+                    raise TypeError(UNLOADED)
                 if tags is not None and (terms := lifetime.of(value, tags)) and self.accepts_tags(tags):
                     chosen[name] = self.encode(value), terms
             stored = await self.try_put(chosen, condition)
@@ -578,7 +594,7 @@ class Store(Requests):
         for name, entry in entries.items():
             reply = replies[name]
             if isinstance(reply, Exception):
-                self.warn("A loaded value was not stored", reply)
+                self.warn(NO_MARK if says(reply, OLD_SERVER) else "A loaded value was not stored", reply)
                 unstored[name], outcomes[name] = entry, "failed"
             elif entry.token and reply == 1:
                 entry.valid_at = sent

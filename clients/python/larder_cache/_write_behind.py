@@ -54,6 +54,7 @@ class Base:
         self._max_pending = max_pending
         self._is_sole = not several_regions
         self._queue, self._stopped = WriteQueue(engine.store, engine.prefix), engine.runtime.event()
+        engine.refuse_writes()
         engine.pending = self._queue.find
 
     def stop(self) -> None:

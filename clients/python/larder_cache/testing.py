@@ -73,6 +73,13 @@ class Memory:
             self._queues.clear()
             self._invalidated.clear()
 
+    def drop_followed(self) -> None:
+        """Deletes all values with the follower's tags, as if every table had changed. `wait_for_follower` does this."""
+        with self._lock:
+            for key, record in list(self._records.items()):
+                if any(tag.startswith(b"pg/") for tag in record.tags):
+                    del self._records[key]
+
     def _run(self, command: tuple[Any, ...]) -> Any:
         name, *words = (it if isinstance(it, bytes) else str(it).encode() for it in command)
         if not (handler := self._handlers().get(name)):

@@ -32,7 +32,8 @@ class Fragment(Node):
             return plain.render(context)  # It raises Django's own error.
         if not isinstance(cache, Leases) or not cache.takes_leases or ttl <= 0:
             # Django's own tag would store a fragment that no tag can invalidate.
-            return (self.nodelist if "tags" in self.options else plain).render(context)
+            has_tags = "tags" in self.options or isinstance(cache, Leases) and cache.renders.engine.settings.follow
+            return (self.nodelist if has_tags else plain).render(context)
         options = {name: value.resolve(context) for name, value in self.options.items()}
         if "" in options.values():
             raise TemplateSyntaxError('"cache" tag got an unknown or empty variable for tags= or stale=')
