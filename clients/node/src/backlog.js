@@ -6,6 +6,7 @@ const { setTimeout: sleep } = require("node:timers/promises");
 const { Breaker } = require("./breaker.js");
 const { CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { atExit, cancelAtExit } = require("./exit.js");
+const { isFollowed } = require("./postgres.js");
 const { family } = require("./tags.js");
 const { now, within } = require("./waiting.js");
 
@@ -112,7 +113,7 @@ class Backlog {
   /** An entry may have inherited keys, and tags of any scope. A family counts as soon as an item of any kind is queued. @param {string[]} tags */
   hasAnyTag(tags) {
     if (this.isEmpty) return false;
-    if (tags.some((tag) => family(tag) === tag || this.#groups.keys.get("")?.has(tag))) return true;
+    if (tags.some((tag) => (family(tag) === tag && !isFollowed(tag)) || this.#groups.keys.get("")?.has(tag))) return true;
     for (const [scopes, items] of this.#groups.tags) {
       for (const scope of JSON.parse(scopes)) {
         const names = tags.filter((tag) => tag.startsWith(`${scope}:`)).map((tag) => tag.slice(scope.length + 1));

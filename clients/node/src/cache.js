@@ -19,6 +19,8 @@ const { Refreshes } = require("./refreshes.js");
 const { Replicas } = require("./replicas.js");
 const { settingsFor } = require("./settings.js");
 const { SharedKey, Store, empty, isForbidden, ownsLease, refuseShared } = require("./store.js");
+const { waitForFollower } = require("./follower.js");
+const { isFollowed } = require("./postgres.js");
 const { TAGS_MAX, fitted, scopedTags, sharedScope, tagOfKey, withFamilies } = require("./tags.js");
 const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
 
@@ -351,6 +353,7 @@ class Cache {
     const store = async (/** @type {string} */ name) => {
       const { key, value } = /** @type {{key: Key, value: unknown}} */ (values.get(name));
       const tags = this.#parts.withDeclared(key, policy.tags, policy.tags);
+      if (tags.some(isFollowed)) throw new TypeError("a followed value can only be loaded, because nothing tells how old a written one is: write to the database alone");
       const [data, times] = [this.#store.encode(value), timesOf(policy, value)];
       if (!times || !this.#store.acceptsTags(tags)) return false;
       const supersede = this.#store.backlog.superseder(name);
@@ -416,6 +419,13 @@ class Cache {
     if (typeof pattern !== "string") throw new TypeError("the pattern must be a string");
     const whole = escaped(this.#prefix) + pattern;
     await this.#invalidating(() => this.#store.deleteMatching(whole), "patterns", [whole]);
+  }
+
+  /** @param {string} database @param {(sql: string) => unknown} run */
+  async waitForFollower(database, run, timeout = 10) {
+    this.#checkOpen();
+    const memory = /** @type {{dropFollowed?: () => void}} */ (this.#client);
+    return memory.dropFollowed ? (memory.dropFollowed(), true) : waitForFollower(this.#store, database, run, timeout);
   }
 
   close() {

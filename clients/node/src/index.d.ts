@@ -88,6 +88,8 @@ export interface Policy<V = any> {
 export interface Load {
   /** Adds tags to what the loader returns. */
   addTags(...tags: string[]): void;
+  /** Says that the data may be this many seconds older than the load, as in an open transaction or on a standby that lags. */
+  addAge(seconds: number): void;
   /** Is aborted when no caller in this process waits for the load any more. A refresh first gets `maxLoadTime` to finish. */
   readonly signal: AbortSignal;
 }
@@ -135,8 +137,27 @@ export class Cache {
   invalidateTags(...tags: string[]): Promise<void>;
   /** Invalidates this cache's keys that match a glob pattern. The server examines all of its keys. */
   invalidateMatching(pattern: string): Promise<void>;
+  /**
+   * Waits until `larder follow` has invalidated what the commits so far have outdated, and returns false after `timeout`, 10 seconds by default.
+   * `run` must execute and commit a statement on the database's primary. `database` is the follower's name.
+   */
+  waitForFollower(database: string, run: (sql: string) => unknown, timeout?: number): Promise<boolean>;
   /** Ends the background work and its connections, but not the client. It rejects with `CacheError` if one of this cache's invalidations is still pending. */
   close(): Promise<void>;
+}
+
+/** Names the tags that `larder follow` invalidates. The method for a row must fit the type of its column, or no change invalidates the tag. */
+export class Table {
+  /** `database` is the follower's name, by default that of its database. The schema is `public` by default. */
+  constructor(database: string, name: string, schema?: string);
+  /** For a query that may read any row. */
+  all(): string;
+  /** For a query that reads only the rows with this value in a column of the type smallint, integer or bigint. */
+  integer(column: string, value: number | bigint | string): string;
+  /** The same for uuid. */
+  uuid(column: string, value: string): string;
+  /** The same for text and varchar. */
+  text(column: string, value: string): string;
 }
 
 /** The last write of a key. */

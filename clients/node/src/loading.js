@@ -3,6 +3,7 @@
 const { AsyncLocalStorage } = require("node:async_hooks");
 const { setImmediate: nextTurn } = require("node:timers/promises");
 const { timesOf } = require("./lifetime.js");
+const { isFollowed } = require("./postgres.js");
 const { tagOfKey } = require("./tags.js");
 const { TIMER_MAX, millis, now, unlessAborted, within } = require("./waiting.js");
 
@@ -23,7 +24,7 @@ const outerLoads = () => context.getStore()?.filter((load) => !load.isDone) ?? [
 /** A bundler may give the application another copy of this module than the handler for Next.js has. */
 const RENDER = Symbol.for("larder-cache.render");
 
-/** The loads, and the render of a framework, into which a cached value goes. @returns {{inherited: {add: (tag: string) => unknown}}[]} */
+/** The loads, and the render of a framework, into which a cached value goes. @returns {{inherited: {add: (tag: string) => unknown}, asOf?: number}[]} */
 function heirs() {
   const render = /** @type {any} */ (globalThis)[RENDER]?.();
   return render ? [...outerLoads(), render] : outerLoads();
@@ -31,7 +32,10 @@ function heirs() {
 
 /** Every value passes here on its way to a caller, which may be building another. @param {Parts} parts @param {Item["entry"]} entry @param {Call} [call] */
 function handed(parts, entry, call) {
-  for (const load of heirs()) for (const tag of [...(entry.tags ?? []), ...parts.scoped([...(call?.tags ?? [])])]) load.inherited.add(tag);
+  for (const load of heirs()) {
+    for (const tag of [...(entry.tags ?? []), ...parts.scoped([...(call?.tags ?? [])])]) load.inherited.add(tag);
+    load.asOf = Math.min(load.asOf ?? Infinity, entry.asOf ?? Infinity);
+  }
   return entry;
 }
 
@@ -105,8 +109,12 @@ class Tools {
   };
   #signalOf;
 
-  /** @param {string[]} tags @param {() => AbortSignal} signalOf */
-  constructor(tags, signalOf) {
+  /** @param {string[]} tags @param {() => AbortSignal} signalOf @param {Load} load */
+  constructor(tags, signalOf, load) {
+    this.addAge = (/** @type {number} */ seconds) => {
+      if (!(seconds >= 0)) throw new RangeError("an age must be at least 0");
+      load.asOf = Math.min(load.asOf, load.created - seconds);
+    };
     this.#signalOf = signalOf;
     this.addTags = (/** @type {string[]} */ ...more) => void tags.push(...more);
     Object.defineProperty(this, "signal", Tools.#signal);
@@ -122,6 +130,8 @@ class Load {
   hasPermit = false;
   /** The keys and the scoped tags of the cached values that the loader has read. @type {Set<string>} */
   inherited = new Set();
+  /** The time of its oldest data, if that is known to precede its start. */
+  asOf = Infinity;
   /** The call's tags, and those that the loader has added. @type {string[]} */
   #tags;
   #isBackground = false;
@@ -141,7 +151,7 @@ class Load {
     this.parts = parts;
     this.call = call;
     this.#tags = [...call.tags];
-    const created = now();
+    const created = (this.created = now());
     const abortUnlessWanted = () => this.#abortUnlessWanted();
     this.items = items.map(({ key, name, entry, crowd }) => ({ key, name, entry, crowd, created, began: Infinity, abortUnlessWanted }));
     this.names = new Set(items.map(({ name }) => name));
@@ -304,7 +314,7 @@ class Load {
     const queued = decodeQueued(store, pending);
     const isNewest = queued.size === pending?.size;
     const keys = items.filter(({ name }) => !queued.has(name)).map(({ key }) => key);
-    const tools = /** @type {Tools & {signal: AbortSignal}} */ (new Tools(tags, () => this.#controller.signal));
+    const tools = /** @type {Tools & {signal: AbortSignal}} */ (new Tools(tags, () => this.#controller.signal, this));
     // Awaiting within the context extends it to query builders, which start their work in `then`.
     const load = async () => await call.loader(call.isBatch ? keys : keys[0], tools);
     /** @type {unknown} */
@@ -322,7 +332,7 @@ class Load {
     const own = parts.scoped(tags);
     const scoped = store.tagsToStore(own, this.inherited, items.map(({ entry }) => entry));
     const allTags = [...own, ...this.inherited];
-    const loadedAt = now();
+    const [loadedAt, age] = [now(), Math.max(0, this.created - this.asOf)];
     /** @type {import("./store.js").Loaded[]} */
     const storable = [];
     /** @type {(() => Promise<void>)[]} */
@@ -339,9 +349,10 @@ class Load {
       const isCurrent = isNewest && !store.backlog.hasAnyTag(known);
       /** @type {Item["entry"]} */
       const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data), tags: known, freshUntil: times ? loadedAt + times.ttl : -Infinity };
+      if (age || known.some(isFollowed)) entry.asOf = this.created - age;
       if (!isCurrent || !isCacheable || !times) unstored.push(() => (isCurrent ? store.decline(name, item.entry) : store.release(name, item.entry)));
       // A miss has no token only on a server without leases.
-      else if (token || state === "miss") storable.push({ name, entry, times: { ...times, holdsOff: !call.isWarming }, tags: stored });
+      else if (token || state === "miss") storable.push({ name, entry, times: { ...times, holdsOff: !call.isWarming, age }, tags: stored });
       if (!isCurrent || (isCacheable && times)) call.outcomes?.set(name, !isCurrent || state === "down" ? "failed" : "refused");
       return { key, name, entry };
     });

@@ -2,6 +2,7 @@
 "use strict";
 const { setImmediate: nextTurn } = require("node:timers/promises");
 const { Listener, SILENCE } = require("./listener.js");
+const { isFollowed } = require("./postgres.js");
 const { now } = require("./waiting.js");
 
 const CHANGES_MAX = 10_000;
@@ -9,7 +10,7 @@ const RETRY = 1;
 const TURN = 0.005;
 
 /** When this process has last invalidated each tag. A copy in any of its caches may have inherited one. Earlier ones count as all tags. */
-const tagChanges = { all: -Infinity, last: -Infinity, /** @type {Map<string, number>} */ each: new Map() };
+const tagChanges = { all: -Infinity, last: -Infinity, followed: -Infinity, /** @type {Map<string, number>} */ each: new Map() };
 
 /** @param {string[]} tags */
 function noteInvalidated(tags) {
@@ -18,8 +19,13 @@ function noteInvalidated(tags) {
   if (tagChanges.each.size > CHANGES_MAX) Object.assign(tagChanges, { all: tagChanges.last, each: new Map() });
 }
 
+/** A writer has waited for the follower, which may have invalidated any of its tags. */
+function noteFollowed() {
+  tagChanges.last = tagChanges.followed = now();
+}
+
 /** @param {{validAt: number, tags: string[]}} copy */
-const hasChangedTag = ({ validAt, tags }) => tags.some((tag) => validAt <= (tagChanges.each.get(tag) ?? tagChanges.all));
+const hasChangedTag = ({ validAt, tags }) => tags.some((tag) => validAt <= (tagChanges.each.get(tag) ?? tagChanges.all) || (validAt <= tagChanges.followed && isFollowed(tag)));
 
 class Local {
   /** The least recently used comes first. @type {Map<string, {validAt: number, freshUntil: number, data: Buffer | null, tags: string[]}>} */
@@ -111,4 +117,4 @@ class Local {
   }
 }
 
-module.exports = { Local, noteInvalidated };
+module.exports = { Local, noteFollowed, noteInvalidated };

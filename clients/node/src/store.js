@@ -7,6 +7,7 @@ const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { heirs } = require("./loading.js");
 const { compress, decompress } = require("./lz4.js");
 const { Orphans, isRefusal } = require("./orphans.js");
+const { isFollowed } = require("./postgres.js");
 const { Requests, isAnswer } = require("./requests.js");
 const { TAGS_MAX, family, scopedTags, withFamilies } = require("./tags.js");
 const { millis, now, within } = require("./waiting.js");
@@ -15,7 +16,7 @@ const { millis, now, within } = require("./waiting.js");
  * @typedef {import("./driver.js").Word} Word
  * @typedef {{tags: readonly string[], stale?: number}} Reader
  * @typedef {"stored" | "refused" | "failed"} Outcome What has become of a loaded value. The server refuses it if its lease has ended.
- * @typedef {{ttl: number, stale: number, holdsOff?: boolean}} Times With `holdsOff`, a value from just after an invalidation ends early.
+ * @typedef {{ttl: number, stale: number, holdsOff?: boolean, age?: number}} Times With `holdsOff`, a value from just after an invalidation ends early. The data may be `age` older than the lease.
  * @typedef {{name: string, entry: Entry, times: Times, tags: string[]}} Loaded
  * @typedef {object} Entry What is known of a key.
  * @property {"hit" | "miss" | "busy" | "down" | "nested"} state
@@ -26,6 +27,7 @@ const { millis, now, within } = require("./waiting.js");
  * @property {boolean} [isStale]
  * @property {number} [freshUntil] The end of the TTL, if the server has reported it.
  * @property {string[]} [tags] With their scopes, if the read has asked for them.
+ * @property {number} [asOf] The last time at which a value with the follower's tags was known to be current.
  * @property {boolean} [isFull] The server has no memory for a lease. It still serves hits, so loads are not limited as in an outage.
  * @property {{id: string, began: number}} [lease] Another caller's lease. A token beside it may store, but must not release.
  */
@@ -35,6 +37,7 @@ const PLAIN_ABSENT = Buffer.from("\0absent");
 const PROBE_INTERVAL = 5;
 const WARNING_INTERVAL = 10;
 const SERVER_LEASE = 10;
+const AGE_MAX = 3600;
 const RESTS_MAX = 10_000;
 /** One command with more keys would hold the server up for other clients. */
 const BATCH_MAX = 250;
@@ -481,7 +484,7 @@ class Store extends Requests {
   }
 
   /**
-   * @param {number} validAt @param {Buffer | null | [number, Buffer, Buffer | null, Buffer[]?]} reply The value's part of a reply, or a plain value.
+   * @param {number} validAt @param {Buffer | null | [number, Buffer, Buffer | null, Buffer[]?, number?]} reply The value's part of a reply, or a plain value.
    * @param {Buffer | null} token @param {Buffer} [state] A plain value has none. @returns {Entry | undefined}
    */
   #hit(validAt, reply, token, state) {
@@ -491,10 +494,10 @@ class Store extends Requests {
         if (reply && reply.length > LARGE) this.#wantsDetails = true;
         return { state: "hit", validAt, data: reply, token, value: this.decode(reply), isStale: state && state.length !== "hit".length, tags: unreported };
       }
-      const [freshMs, encoding, stored, names] = reply;
+      const [freshMs, encoding, stored, names, ageMs] = reply;
       const tags = names?.map(String) ?? unreported;
       const data = stored && encoding.length === "lz4".length ? decompress(stored) : stored;
-      return { state: "hit", validAt, data, token, value: this.decode(data), freshUntil: validAt + freshMs / 1000, isStale: !freshMs, tags };
+      return { state: "hit", validAt, data, token, value: this.decode(data), freshUntil: validAt + freshMs / 1000, isStale: !freshMs, tags, asOf: ageMs === undefined ? undefined : validAt - ageMs / 1000 };
     } catch (error) {
       // The message may quote the value.
       this.warn("Replacing a value that cannot be decoded", error instanceof Error ? error.name : "Error");
@@ -534,7 +537,7 @@ class Store extends Requests {
     const settled = batch?.size === values.length ? replies : await Promise.all(replies);
     return values.map(({ name, entry }, at) => {
       if (settled[at] instanceof Error) {
-        this.warn("A loaded value was not stored", settled[at]);
+        this.warn(OLD_SERVER.test(`${settled[at]}`) ? "A followed value was not stored, because that needs Larder 0.9" : "A loaded value was not stored", settled[at]);
         void this.release(name, entry);
         return "failed";
       }
@@ -582,10 +585,12 @@ class Store extends Requests {
   }
 
   /** @param {Times} times @param {boolean} isAbsent @param {string[]} tags */
-  #storeOptions({ ttl, stale, holdsOff }, isAbsent, tags) {
+  #storeOptions({ ttl, stale, holdsOff, age = 0 }, isAbsent, tags) {
     const options = ["TTL", `${millis(ttl)}`, "JITTER", `${Math.round(this.#settings.jitter * 100)}`];
     if (stale) options.push("STALE", `${millis(stale)}`);
     if (holdsOff && this.#settings.holdoff && now() >= this.#oldUntil) options.push("HOLDOFF", `${millis(this.#settings.holdoff)}`);
+    // A server of release 0.8 would keep a followed value for its whole TTL, and must refuse it for this option.
+    if ((age && now() >= this.#oldUntil) || tags.some(isFollowed)) options.push("AGE", `${millis(Math.min(age, AGE_MAX))}`);
     if (isAbsent) options.push("ABSENT");
     if (tags.length) options.push("TAGS", `${tags.length}`, ...tags);
     return options;

@@ -1,8 +1,9 @@
 // The names of tags on the server. Python's library and the Rust crate use the same.
 //
 // A value has each of its tags in two scopes. That of its own cache is within the rights of every user of that cache, and the shared
-// one reaches the other caches. The key of each part is a tag too.
+// one reaches the other caches. The key of each part is a tag too. The tags of PostgreSQL's rows and tables have no scope.
 "use strict";
+const { isFollowed, tableTag } = require("./postgres.js");
 
 /** @typedef {readonly string[]} Scopes A cache's own scope, and then the shared one if it has that. */
 
@@ -16,7 +17,7 @@ const sharedScope = (name) => name.slice(0, Math.max(0, name.indexOf(":")));
 function scopedTags(scopes, tags) {
   if (!tags.length) return [];
   if (tags.some((tag) => typeof tag !== "string")) throw new TypeError("a tag must be a string");
-  const names = [...new Set(scopes.flatMap((scope) => tags.map((tag) => `${scope}:${tag}`)))];
+  const names = [...new Set(scopes.flatMap((scope) => tags.map((tag) => (isFollowed(tag) ? tag : `${scope}:${tag}`))))];
   if (names.some((name) => Buffer.byteLength(name) > NAME_BYTES_MAX)) throw new RangeError("a tag with its scope may have at most 255 bytes");
   return names;
 }
@@ -43,7 +44,10 @@ const withFamilies = (tags) => [...new Set([...tags, ...tags.map(family)])];
 function fitted(tags, kept) {
   /** @type {Map<string, string[]>} */
   const groups = new Map();
-  for (const tag of tags) if (!kept.has(tag) && !groups.get(family(tag))?.push(tag)) groups.set(family(tag), [tag]);
+  for (const tag of tags) {
+    const name = isFollowed(tag) ? tableTag(tag) : family(tag);
+    if (!kept.has(tag) && !groups.get(name)?.push(tag)) groups.set(name, [tag]);
+  }
   const left = new Set(tags);
   for (const [name, members] of [...groups].sort((one, other) => other[1].length - one[1].length)) {
     if (left.size <= TAGS_MAX) break;

@@ -10,6 +10,8 @@ export class MemoryClient implements Client {
   sendCommand(words: (string | Uint8Array)[]): Promise<unknown>;
   /** Lets time pass for the cached values and their leases. */
   advance(seconds: number): void;
+  /** Deletes all values with the tags of `larder follow`, as if every table had changed. `waitForFollower` does this. */
+  dropFollowed(): void;
   /** Deletes all keys, as between two tests. */
   clear(): void;
 }

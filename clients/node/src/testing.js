@@ -1,6 +1,7 @@
 // A client that keeps a cache in memory, for the unit tests of an application. testing.d.ts describes it.
 "use strict";
 const { MemoryQueue } = require("./memory-queue.js");
+const { isFollowed } = require("./postgres.js");
 
 /**
  * @typedef {object} Stored Times are milliseconds. A key that is loaded for the first time has a lease, and an `until` that is over.
@@ -49,6 +50,10 @@ class MemoryClient {
   advance(seconds) {
     if (!(seconds >= 0)) throw new RangeError("the time must be a number of seconds, and at least 0");
     this.#skipped += seconds;
+  }
+
+  dropFollowed() {
+    for (const [key, { tags }] of this.#records) if (tags.some(isFollowed)) this.#records.delete(key);
   }
 
   clear() {

@@ -4,6 +4,7 @@
 "use strict";
 const { deserialize, serialize } = require("node:v8");
 const { driverFor } = require("../driver.js");
+const { isFollowed } = require("../postgres.js");
 const { settingsFor } = require("../settings.js");
 const { Store, empty } = require("../store.js");
 const { sharedScope } = require("../tags.js");
@@ -41,6 +42,7 @@ const { indexed } = require("./tags.js");
  * @property {boolean} [isRefreshing] Another request is rendering the stale entry.
  */
 
+const FOLLOWED = "A page or function with the tags of `larder follow` is not stored, because Next.js cannot keep its bound. Cache only its data, in a `Cache`.";
 const OPTIONS = ["holdoff", "maxWait", "maxTtl", "tagScope", "requestTimeout", "onEvent", "onWarning"];
 
 /** @param {string} name @param {import("./index.js").HandlerOptions} options */
@@ -179,7 +181,8 @@ class Renders {
     try {
       const began = render.isDemanded ? undefined : revalidations.serverTime(render.began);
       const data = store.encode({ value, tags, position, began, stored: clock() });
-      const names = indexed(this.scopes, tags);
+      const all = indexed(this.scopes, tags);
+      const names = all?.some(isFollowed) ? store.warnOnce("followed", FOLLOWED) : all;
       const keep = () => isBuilt && this.fallback.keep(name, { value, tags, size: data?.length ?? 0 }, render);
       if (render.isLocal) {
         keep();
