@@ -280,11 +280,14 @@ impl<V: Cached> Cache<V> {
             missing.iter().filter_map(|missing| batch.keys.get(missing.at).cloned()).collect();
         let inheritance = outer.inheritance.clone();
         let outcome = outer.spawn(load(keys)).await.map_err(panicked);
-        let inherited = inheritance.finish();
-        batch.bequeath(&inherited);
         let load_time = started.elapsed();
         let loaded = outcome.and_then(|found| found.map_err(|error| loader_error(error.into())));
-        let encoded = match loaded.map(|found| batch.take_loaded(missing, found)) {
+        let loaded = loaded.map(|found| batch.take_loaded(missing, found));
+        let age = loaded.iter().flatten().map(|it| it.age).max().unwrap_or_default();
+        let inherited =
+            inheritance.finish(started, age, policies.iter().any(|it| it.is_followed()));
+        batch.bequeath(&inherited);
+        let encoded = match loaded {
             Ok(all) => {
                 let encode = move |cache: &Self, policy: &Policy| {
                     all.iter().map(|loaded| cache.encode(loaded, policy)).collect()
@@ -306,7 +309,7 @@ impl<V: Cached> Cache<V> {
         for (((missing, mut encoded), policy), basis) in
             missing.iter().zip(encoded).zip(&policies).zip(bases)
         {
-            encoded.inherited = inherited.clone();
+            encoded.inherit(inherited.clone(), started);
             let store = |lease| self.store_one(lease, encoded, policy, basis, load_time);
             stores.extend(missing.lease().map(store));
         }
@@ -355,7 +358,7 @@ impl<V: Cached> Cache<V> {
         if let Some(basis) = basis.filter(|_| encoded.is_wanted(policy))
             && let Ok((entry, ttl)) = self.entry(encoded, policy, &basis, load_time).await
         {
-            self.fill(lease, &entry, ttl, &basis.options(age, policy.holdoff)).await;
+            self.fill(lease, entry, ttl, &basis.options(age, policy.holdoff)).await;
         } else {
             self.shared.store.release(lease, FAILED_PAUSE).await;
         }

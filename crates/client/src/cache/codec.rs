@@ -18,7 +18,7 @@ const RAW: u8 = 1;
 /// The hash of the codec's name, then what the codec wrote.
 const CUSTOM: u8 = 2;
 /// What a program in any language stored with CACHE.SET. It is read in the format that this cache writes.
-const UNTYPED: u8 = 3;
+pub(super) const UNTYPED: u8 = 3;
 /// The start of a value of Python or Node that has types which JSON lacks, such as a decimal.
 const TYPED: &[u8] = b"\0typed";
 
@@ -82,6 +82,11 @@ impl<V: Cached> Encoding<V> {
             _ => Err(format!("its format {format} is not known to this version").into()),
         }
     }
+}
+
+/// The bytes of a value as CACHE.SET takes them, which records no format.
+pub(super) fn untyped(format: u8, bytes: &[u8]) -> &[u8] {
+    bytes.get(if format == CUSTOM { size_of::<u64>() } else { 0 }..).unwrap_or_default()
 }
 
 impl<V> Clone for Encoding<V> {

@@ -35,7 +35,7 @@ pub(super) enum Kind {
     Chunked,
 }
 
-const KINDS: [Kind; 7] = [
+const KINDS: [Kind; 9] = [
     Kind::Value,
     Kind::Absent,
     Kind::Loading,
@@ -43,9 +43,14 @@ const KINDS: [Kind; 7] = [
     Kind::Chunked,
     Kind::Value,
     Kind::Absent,
+    Kind::Value,
+    Kind::Absent,
 ];
 /// From this kind on, the body begins with the names of tags that the server indexes.
 const NAMED_KINDS: u8 = 5;
+/// From this kind on, a name is one of `larder follow`, and so many bytes of the server precede the names.
+const FOLLOWED_KINDS: u8 = 7;
+const FOLLOWED_STAMP: usize = 16;
 /// In the packing of such an entry, this bit stands for the kind `Chunked`, which the server would not index.
 const IN_CHUNKS: u8 = 8;
 
@@ -150,7 +155,7 @@ impl Entry {
             out.extend_from_slice(&stamp.to_be_bytes());
         }
         out.extend_from_slice(&inherited);
-        if let Inherited::Named(names) = &self.inherited {
+        if let Inherited::Named(names, _) = &self.inherited {
             put_names(&mut out, self.head.kind, names);
         }
         out.extend_from_slice(&self.body);
@@ -173,8 +178,10 @@ impl Entry {
             tags.push((name, stamp));
             places = rest;
         }
-        let mut body = bytes.slice(end..);
-        if *bytes.get(MAGIC.len())? >= NAMED_KINDS {
+        let kind = *bytes.get(MAGIC.len())?;
+        let start = if kind >= FOLLOWED_KINDS { end + FOLLOWED_STAMP } else { end };
+        let mut body = bytes.slice_ref(bytes.get(start..)?);
+        if kind >= NAMED_KINDS {
             inherited = take_names(&mut body)?.into();
             if head.packing & IN_CHUNKS != 0 {
                 (head.kind, head.packing) = (Kind::Chunked, head.packing & !IN_CHUNKS);

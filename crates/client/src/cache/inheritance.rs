@@ -1,6 +1,7 @@
 //! Collects the keys and tags of the cached values that a running loader reads.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -38,13 +39,15 @@ pub(super) struct Inheritance {
     outer: Option<Arc<Inheritance>>,
     /// `None` once a tag could not be recorded. The value is then not stored.
     found: Mutex<Option<(Parts, Names)>>,
+    /// The time of the oldest data.
+    as_of: Mutex<Option<Instant>>,
 }
 
 impl Inheritance {
     pub(super) fn new(client: &Client, form: Form, outer: Option<Arc<Self>>) -> Arc<Self> {
         let outer = outer.filter(|it| form != Form::Stamps && it.form != Form::Stamps);
         let found = Mutex::new(Some(Default::default()));
-        Arc::new(Self { client: client.clone(), form, outer, found })
+        Arc::new(Self { client: client.clone(), form, outer, found, as_of: Mutex::default() })
     }
 
     /// Whether the tags of that client's caches are invalidated where this load's value is stored.
@@ -58,6 +61,10 @@ impl Inheritance {
         if let Some(outer) = &self.outer {
             outer.add(more);
         }
+        if let Some(time) = more.as_of() {
+            let mut as_of = self.as_of.lock();
+            *as_of = Some(as_of.map_or(time, |it| it.min(time)));
+        }
         let mut found = self.found.lock();
         *found = found.take().filter(|_| *more != Inherited::Unknown).and_then(|(parts, names)| {
             Some(match self.form {
@@ -67,11 +74,18 @@ impl Inheritance {
         });
     }
 
-    pub(super) fn finish(&self) -> Inherited {
+    /// Ends a load that began at `started`, and whose own data may be `age` older.
+    pub(super) fn finish(&self, started: Instant, age: Duration, is_followed: bool) -> Inherited {
+        if self.form != Form::Stamps && (is_followed || !age.is_zero()) {
+            self.add(&Inherited::from_time(started.checked_sub(age)));
+        }
         match self.found.lock().take() {
             None => Inherited::Unknown,
             Some((parts, _)) if self.form == Form::Stamps => parts.into(),
-            Some((_, names)) => names.into(),
+            Some((_, names)) => match *self.as_of.lock() {
+                None => names.into(),
+                time => Inherited::Named(names.into(), time),
+            },
         }
     }
 }

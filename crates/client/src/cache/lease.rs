@@ -10,7 +10,7 @@ use crate::error::Result;
 use crate::join::{beside, join_all};
 
 use super::change::{Change, Changed};
-use super::entry::{FAILED, Head, Kind, millis, now};
+use super::entry::{Entry, FAILED, Head, Kind, millis, now};
 use super::store::{Store, set_new};
 
 /// A lease lasts so long without a renewal: after a crash of its holder others wait no longer.
@@ -155,13 +155,17 @@ impl Store {
     pub(super) async fn fill(
         &self,
         lease: Held<'_>,
-        entry: &[u8],
+        entry: Entry,
         ttl: u64,
         ticket: &[Vec<u8>],
     ) -> Result<Changed> {
-        if entry.len() >= LARGE {
-            self.renew(lease, LEASE + self.patience_for(entry.len())).await;
+        if entry.body.len() >= LARGE {
+            self.renew(lease, LEASE + self.patience_for(entry.body.len())).await;
         }
+        if entry.inherited.is_followed() {
+            return self.fill_followed(lease, entry, ticket).await;
+        }
+        let entry = &entry.encode();
         self.change(lease.key, &Change::Fill { entry, token: lease.token, ttl, ticket }).await
     }
 

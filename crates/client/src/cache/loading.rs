@@ -519,10 +519,16 @@ impl<V: Cached> Load<V> {
             return Err(CacheError::Timeout(self.policy.timeout));
         };
         let loaded: Loaded<V> = loaded.map_err(panicked)?.map_err(loader_error)?;
-        let (found, took) = (self.fetched(&loaded, inheritance.finish()), started.elapsed());
+        let (found, took) = (
+            self.fetched(
+                &loaded,
+                inheritance.finish(started, loaded.age, self.policy.is_followed()),
+            ),
+            started.elapsed(),
+        );
         let encode = move |cache: &Cache<V>, policy: &Policy| cache.encode(&loaded, policy);
         let mut encoded = self.cache.aside(&self.policy, encode).await??;
-        encoded.inherited = found.inherited.clone();
+        encoded.inherit(found.inherited.clone(), started);
         Ok(Finished { found, encoded, took })
     }
 
@@ -557,7 +563,7 @@ impl<V: Cached> Load<V> {
             return None;
         }
         self.cache
-            .fill(lease, &entry, ttl, &basis.options(age, policy.holdoff))
+            .fill(lease, entry, ttl, &basis.options(age, policy.holdoff))
             .await
             .then_some(checked)
     }

@@ -11,6 +11,7 @@ mod codec;
 mod entry;
 mod fingerprint;
 mod flight;
+mod following;
 mod inheritance;
 mod invalidation;
 mod lease;
@@ -24,6 +25,7 @@ mod rabbit;
 mod reading;
 mod store;
 mod storing;
+mod table;
 mod tag_names;
 pub(crate) mod tracking;
 mod waiting;
@@ -52,6 +54,7 @@ pub use policy::{Compression, Policy};
 pub use queue::{DurableLog, FileLog, Record};
 #[cfg(feature = "rabbitmq")]
 pub use rabbit::RabbitLog;
+pub use table::Table;
 pub use write_behind::{Change as QueuedChange, QueueOptions, Refused, WriteBehind};
 
 use codec::Encoding;
@@ -499,12 +502,16 @@ impl<V> Shared<V> {
 
     /// The name under which the server indexes a tag. It has the form of a key, so that the same ACL pattern covers both.
     fn tag_name(&self, tag: &str) -> String {
-        format!("{}:{tag}", self.tag_scope)
+        if table::is_followed(tag) { tag.into() } else { format!("{}:{tag}", self.tag_scope) }
     }
 
     /// That name, and then the one in the shared scope.
     fn tag_names(&self, tag: &str) -> Vec<String> {
-        let shared = self.shared_scope.iter().map(|scope| format!("{scope}:{tag}"));
+        let shared = self
+            .shared_scope
+            .iter()
+            .filter(|_| !table::is_followed(tag))
+            .map(|scope| format!("{scope}:{tag}"));
         std::iter::once(self.tag_name(tag)).chain(shared).collect()
     }
 

@@ -5,8 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
+
+use super::table::is_followed;
 
 /// The stamps of inherited tags by their keys.
 pub(super) type Parts = BTreeMap<Vec<u8>, u64>;
@@ -19,8 +22,8 @@ pub(super) enum Inherited {
     #[default]
     Nothing,
     Known(Arc<Parts>),
-    /// The server indexes them. Those of an entry include its own tags.
-    Named(Arc<Names>),
+    /// The server indexes them. Those of an entry include its own tags. The time is that of its oldest data, if that matters.
+    Named(Arc<Names>, Option<Instant>),
     /// They are too many, or a stamp is missing. Neither this value nor one that is built from it may be stored.
     Unknown,
 }
@@ -33,7 +36,7 @@ impl From<Parts> for Inherited {
 
 impl From<Names> for Inherited {
     fn from(names: Names) -> Self {
-        if names.is_empty() { Self::Nothing } else { Self::Named(Arc::new(names)) }
+        if names.is_empty() { Self::Nothing } else { Self::Named(Arc::new(names), None) }
     }
 }
 
@@ -43,13 +46,27 @@ impl Inherited {
         match self {
             Self::Nothing => Some(&NONE),
             Self::Known(parts) => Some(parts),
-            Self::Named(_) | Self::Unknown => None,
+            Self::Named(..) | Self::Unknown => None,
         }
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &Bytes> {
-        let names = if let Self::Named(names) = self { Some(&**names) } else { None };
+        let names = if let Self::Named(names, _) = self { Some(&**names) } else { None };
         names.into_iter().flatten()
+    }
+
+    /// Data that is as old as this time.
+    pub(super) fn from_time(time: Option<Instant>) -> Self {
+        time.map_or(Self::Unknown, |time| Self::Named(Arc::default(), Some(time)))
+    }
+
+    pub(super) fn as_of(&self) -> Option<Instant> {
+        if let Self::Named(_, time) = self { *time } else { None }
+    }
+
+    /// Whether `larder follow` invalidates one of the names.
+    pub(super) fn is_followed(&self) -> bool {
+        self.names().any(is_followed)
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &Vec<u8>> {

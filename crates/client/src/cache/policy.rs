@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::bounds::{bounded, fraction};
 
 use super::inheritance::Form;
+use super::table::is_followed;
 
 /// The default of [`Policy::max_wait`].
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(2);
@@ -199,6 +200,10 @@ impl Policy {
         (self.revalidate, self.on_error, self.jitter) = (Duration::ZERO, Duration::ZERO, 0.0);
         self.is_for_copies = true;
         self
+    }
+
+    pub(super) fn is_followed(&self) -> bool {
+        self.tags.iter().any(|tag| is_followed(&**tag))
     }
 
     /// What a load under this policy inherits.

@@ -17,6 +17,7 @@ use super::lease::Holder;
 use super::near::Kept;
 use super::parts::{Inherited, Names};
 use super::policy::Policy;
+use super::table::{PREFIX, is_followed};
 use super::tracking::{Guard, Tracker};
 use super::waiting::{heir, is_in_loader};
 use super::{Cache, Cached, Fetched, Shared, Source};
@@ -116,7 +117,7 @@ impl<V: Cached> Cache<V> {
                 return Seen::nothing(true, true);
             }
         };
-        let Some(entry) = Entry::decode(&bytes) else {
+        let Some(mut entry) = Entry::decode(&bytes) else {
             shared.counters.unreadable.add(1);
             tracing::warn!(
                 cache = &*shared.name,
@@ -124,10 +125,18 @@ impl<V: Cached> Cache<V> {
             );
             return Seen::nothing(true, true);
         };
+        let fresh_until = entry.head.fresh_until;
+        if entry.inherited.is_followed() {
+            let Ok(judged) = shared.store.peek_followed(key, entry.head, policy).await else {
+                shared.counters.store_errors.add(1);
+                return Seen::nothing(true, true);
+            };
+            entry = judged;
+        }
         if shared.is_part_invalidated(&entry.inherited) {
             return Seen::nothing(true, true);
         }
-        let current = if let Inherited::Named(names) = &entry.inherited {
+        let current = if let Inherited::Named(names, _) = &entry.inherited {
             shared.note_named();
             shared.expect_stamps(false);
             shared.guard_names(names, &mut guards);
@@ -146,6 +155,7 @@ impl<V: Cached> Cache<V> {
             }) && self.are_current(&entry.inherited, policy, exact, &mut guards).await
         };
         let mut seen = self.judge(&entry, policy, current).await;
+        seen.fresh_until = fresh_until;
         self.keep(key, policy, &mut seen, guards, bytes.len());
         seen
     }
@@ -229,7 +239,6 @@ impl<V: Cached> Cache<V> {
             _ => Lease::Held,
         };
         seen.holder = (seen.lease == Lease::Held).then(|| Holder::of(head, now));
-        seen.fresh_until = head.fresh_until;
         if !current || now >= head.until {
             return seen;
         }
@@ -350,7 +359,15 @@ impl<V> Shared<V> {
         else {
             return;
         };
-        match names.iter().map(|name| tracker.guard_name(entry, name)).collect::<Option<Vec<_>>>() {
+        // A writer's wait for the follower ends the guard of the prefix.
+        let followed = names.iter().any(is_followed).then_some(PREFIX.as_bytes());
+        match names
+            .iter()
+            .map(AsRef::as_ref)
+            .chain(followed)
+            .map(|name| tracker.guard_name(entry, name))
+            .collect::<Option<Vec<_>>>()
+        {
             Some(further) => guards.extend(further),
             None => guards.clear(),
         }
@@ -360,6 +377,13 @@ impl<V> Shared<V> {
     pub(super) async fn stamps(&self, policy: &Policy) -> Result<Vec<TagStamp>> {
         if policy.tags.len() > TAGS_MAX {
             return Err(Error::usage("an entry may have at most 30,000 tags"));
+        }
+        if policy.is_followed() {
+            tracing::warn!(
+                cache = &*self.name,
+                "a followed value is not stored: that needs Larder 0.9, and the rights to its tags"
+            );
+            return Err(Error::usage("no stamp can stand for a tag of the follower"));
         }
         let mut stamps = Vec::new();
         for tag in policy.tags.iter() {

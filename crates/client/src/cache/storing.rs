@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use super::change::Changed;
 use super::entry::{Entry, Head, Kind, millis, now, pack};
 use super::lease::{FAILED_PAUSE, Held};
 use super::parts::Inherited;
-use super::policy::Policy;
+use super::policy::{LAG_MAX, Policy};
 use super::store::ttl_millis;
 use super::{Cache, CacheError, Cached, Loaded};
 
@@ -29,6 +29,13 @@ pub(super) struct Encoded {
 }
 
 impl Encoded {
+    /// Takes over what the value depends on. Its load has begun at `started`.
+    pub(super) fn inherit(&mut self, inherited: Inherited, started: Instant) {
+        let age =
+            inherited.as_of().map_or(Duration::ZERO, |it| started.saturating_duration_since(it));
+        (self.age, self.inherited) = (age.min(LAG_MAX), inherited);
+    }
+
     /// Whether the policy wants an entry for it.
     pub(super) fn is_wanted(&self, policy: &Policy) -> bool {
         (self.body.is_some() || policy.absent.is_some()) && self.inherited != Inherited::Unknown
@@ -47,7 +54,7 @@ impl<V: Cached> Cache<V> {
             packing: 0,
             version: loaded.version,
             ttl: loaded.ttl,
-            age: loaded.age,
+            age: Duration::ZERO,
             inherited: Inherited::Nothing,
         };
         if let Some(value) = &loaded.value {
@@ -77,7 +84,7 @@ impl<V: Cached> Cache<V> {
         policy: &Policy,
         basis: &Basis,
         load_time: Duration,
-    ) -> StoreResult<(Vec<u8>, u64)> {
+    ) -> StoreResult<(Entry, u64)> {
         let (tags, inherited) = match basis {
             Basis::Stamps(stamps) => (stamps.clone(), self.without_own(encoded.inherited, policy)),
             Basis::Ticket(_) => {
@@ -102,7 +109,7 @@ impl<V: Cached> Cache<V> {
         head.load_ms = u32::try_from(load_time.as_millis()).unwrap_or(u32::MAX);
         let ttl = ttl_millis(life);
         let mut body = Bytes::from(encoded.body.unwrap_or_default());
-        if body.len() > policy.chunk {
+        if body.len() > policy.chunk && !inherited.is_followed() {
             match self.shared.store.scatter(&body, policy.chunk, ttl).await {
                 Ok(list) => (body, head.kind) = (list.into(), Kind::Chunked),
                 // The chunks lie outside the prefix to which a user may be confined. The value is then stored whole.
@@ -110,7 +117,7 @@ impl<V: Cached> Cache<V> {
                 Err(error) => return Err(error),
             }
         }
-        Ok((Entry { head, tags, inherited, body }.encode(), ttl))
+        Ok((Entry { head, tags, inherited, body }, ttl))
     }
 
     /// Leaves out the stamps of the policy's own tags, which are older and are checked anyway.
@@ -127,7 +134,7 @@ impl<V: Cached> Cache<V> {
     pub(super) async fn fill(
         &self,
         lease: Held<'_>,
-        entry: &[u8],
+        entry: Entry,
         ttl: u64,
         ticket: &[Vec<u8>],
     ) -> bool {

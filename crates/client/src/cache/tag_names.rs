@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::parts::Names;
+use super::table::{is_followed, table_tag};
 
 /// The most names of one entry.
 pub(super) const NAMES_MAX: usize = 1024;
@@ -43,7 +44,8 @@ pub(super) fn fitted(mut names: Names, kept: &Names) -> Option<Names> {
     }
     let mut groups = BTreeMap::<Bytes, Vec<Bytes>>::new();
     for name in names.difference(kept) {
-        groups.entry(name.slice_ref(family(name))).or_default().push(name.clone());
+        let wider = if is_followed(name) { table_tag(name) } else { family(name).to_vec() };
+        groups.entry(wider.into()).or_default().push(name.clone());
     }
     let mut groups: Vec<_> = groups.into_iter().collect();
     groups.sort_by_key(|(_, members)| members.len());

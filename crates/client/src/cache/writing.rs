@@ -124,7 +124,8 @@ impl<V: Cached> Cache<V> {
         let encoded = self.encode(&Loaded::of(Some(value)).version(version), policy)?;
         let basis = self.basis_of_write(&whole, policy).await?;
         let (entry, ttl) = self.entry(encoded, policy, &basis, Duration::ZERO).await?;
-        let changed = self.shared.store.change(&whole, &Change::Put { entry: &entry, ttl }).await?;
+        let changed =
+            self.shared.store.change(&whole, &Change::Put { entry: &entry.encode(), ttl }).await?;
         self.forget(&whole);
         self.shared.store.bury_elsewhere(&whole, tombstone).await?;
         self.shared.store.announce(&[&whole], Fate::Replaced).await?;
@@ -166,7 +167,7 @@ impl<V: Cached> Cache<V> {
         let stored = outcome.is_ok()
             && match self.entry(encoded, policy, &basis, Duration::ZERO).await {
                 Ok((entry, ttl)) => {
-                    matches!(store.fill(lease, &entry, ttl, &ticket).await, Ok(Changed::Yes))
+                    matches!(store.fill(lease, entry, ttl, &ticket).await, Ok(Changed::Yes))
                 }
                 Err(_) => false,
             };
@@ -184,6 +185,10 @@ impl<V: Cached> Cache<V> {
 
     /// A written value has no parts, so without tags it needs no request.
     async fn basis_of_write(&self, whole: &[u8], policy: &Policy) -> Result<Basis, CacheError> {
+        if policy.is_followed() {
+            let cause = "a followed value can only be loaded, because nothing tells how old a written one is: write to the database alone";
+            return Err(CacheError::Value(cause.into()));
+        }
         Ok(self.shared.basis(whole, policy, !policy.tags.is_empty()).await?)
     }
 

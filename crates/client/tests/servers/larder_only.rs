@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use larder_client::cache::{Cache, CacheOptions, Loaded, Policy, Source};
+use larder_client::cache::{Cache, CacheError, CacheOptions, Loaded, Policy, Source, Table};
 use larder_testing::{PATIENCE, Setup};
 
 use crate::shards::{TAGS, three_shards};
@@ -115,12 +115,49 @@ async fn a_value_with_too_many_parts_goes_with_any_of_their_family() {
     let (pages, prices) = (patient::<usize>(&client, "page"), patient::<u64>(&client, "price"));
     let parts = prices.clone();
     let load = move || async move {
-        let keys: Vec<_> = (0..1100).map(|it| it.to_string()).collect();
-        let none = |_| async { Io::Ok(HashMap::<String, u64>::new()) };
-        parts.get_many_or_load(&keys, &lasting(), none).await.map(|all| all.len())
+        for key in 0..1100 {
+            parts.get(key.to_string(), &lasting()).await?;
+        }
+        Ok::<_, CacheError>(0)
     };
     pages.get_or_load("k", &lasting(), load).await.unwrap();
     assert!(pages.is_stored("k").await.unwrap());
     prices.invalidate("1099").await.unwrap();
     assert!(!pages.is_stored("k").await.unwrap());
+}
+
+#[tokio::test]
+async fn a_followed_value_and_its_outer_value_go_with_their_row_and_lapse_without_a_follower() {
+    let server = Setup::subject().start();
+    let client = server.client().await;
+    let mark = |from: u64, tags: &str| {
+        let at = server.ask("TIME").texts()[0].clone() + "000";
+        let known = "KNOWN 2 pg/shop/public.item/*@1 pg/shop/public.item/id@1";
+        let to = from + 1;
+        server.ask(format!(
+            "CACHE.MARK pg/shop HISTORY 1 OLDEST 0 FROM {from} TO {to} AT {at} {known} TAGS {tags}"
+        ));
+    };
+    server.ask("CONFIG SET cache-follow-bound 600000");
+    mark(0, "0");
+    let options = CacheOptions::new("price").patience(PATIENCE);
+    let prices = options.tags(|_| vec![Table::new("shop", "item").integer("id", 7)]).open(&client);
+    let pages = patient(&client, "page");
+    assert_eq!(read_page(&pages, &prices, &lasting(), 1).await, (1, Source::Loader));
+    assert_eq!(read_page(&pages, &prices, &lasting(), 0).await, (1, Source::Server));
+    assert_eq!(read(&prices, TAGS[0], &lasting(), 0).await, (1, Source::Server));
+    assert!(pages.get(TAGS[1], &lasting()).await.unwrap().unwrap().fresh_for.as_secs() <= 600);
+    mark(1, "1 pg/shop/public.item/id=7");
+    assert_eq!(read_page(&pages, &prices, &lasting(), 2).await, (2, Source::Loader));
+    server.ask("CONFIG SET cache-follow-bound 100");
+    until("it has lapsed", || async { read_page(&pages, &prices, &lasting(), 3).await.0 == 3 })
+        .await;
+    assert!(prices.put("k", 1, 1, &lasting()).await.is_err());
+    let answer = |statement: String| {
+        let id = statement.split("wait ").nth(1).unwrap().split('\'').next().unwrap();
+        std::future::ready(Io::Ok(server.ask(format!("RPUSH pg/shop/wait/{id} 1"))))
+    };
+    assert!(client.wait_for_follower("shop", PATIENCE, answer).await.unwrap());
+    let silent = client.wait_for_follower("shop", Duration::ZERO, |_| async { Io::Ok(()) });
+    assert!(!silent.await.unwrap());
 }
