@@ -146,7 +146,7 @@ def project():
     return place
 
 
-def postgres():
+def postgres(*settings: str):
     """Returns the port of a new server, which refuses to run as root."""
     initdb = shutil.which("initdb") or max(glob.glob("/usr/lib/postgresql/*/bin/initdb"), default=None)
     assert initdb, "install PostgreSQL (Debian: postgresql)"
@@ -155,7 +155,7 @@ def postgres():
         shutil.chown(place, user)
     options, programs = {"user": user, "cwd": place, "stdout": subprocess.DEVNULL}, os.path.dirname(os.path.realpath(initdb))
     subprocess.run([f"{programs}/initdb", "--no-sync", "--auth=trust", "--username=test", "--encoding=UTF8", "data"], check=True, **options)
-    process = spawn([f"{programs}/postgres", "-F", "-D", "data", "-h", "127.0.0.1", "-p", port, "-k", place], stderr=subprocess.DEVNULL, **options)
+    process = spawn([f"{programs}/postgres", "-F", "-D", "data", "-h", "127.0.0.1", "-p", port, "-k", place, *settings], stderr=subprocess.DEVNULL, **options)
     cleanup.callback(lambda: (process.send_signal(signal.SIGINT), process.wait(PATIENCE)))
     until(lambda: subprocess.run([f"{programs}/pg_isready", "-h", "127.0.0.1", "-p", str(port)], check=False, **options).returncode == 0)
     return port
