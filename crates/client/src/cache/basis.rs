@@ -12,8 +12,7 @@ use crate::replicas::clock;
 
 use super::Shared;
 use super::entry::TagStamp;
-use super::inheritance::Form;
-use super::parts::{Inherited, Names};
+use super::parts::{Form, Inherited, Names};
 use super::policy::Policy;
 use super::store::{Store, is_lacking, ttl_millis};
 use super::tag_names::{self, NAME_BYTES_MAX, NAMES_MAX};

@@ -87,7 +87,8 @@ impl Store {
         policy: &Policy,
     ) -> Result<Entry> {
         let peek = Command::read("CACHE.PEEK", key).arg("WITHTAGS").read_from(ReadFrom::Primary);
-        let (sent, now, reply) = (Instant::now(), now(), self.run(&peek).await?);
+        let (sent, now) = (Instant::now(), now());
+        let reply = self.run(&peek).await?;
         let details = reply.as_array().and_then(|it| it.get(1)?.as_array());
         let Some([fresh_ms, _, value, names, rest @ ..]) = details else {
             let head = Head { until: 0, ..stored };

@@ -4,6 +4,7 @@
 
 mod basis;
 mod batch;
+mod bequeathing;
 mod breaker;
 mod change;
 mod chunks;

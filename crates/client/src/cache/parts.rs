@@ -16,6 +16,15 @@ pub(super) type Parts = BTreeMap<Vec<u8>, u64>;
 /// Tags with their scopes, and the keys of parts.
 pub(super) type Names = BTreeSet<Bytes>;
 
+/// What a load inherits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    Stamps,
+    Names,
+    /// A copy is deleted with its original, so it needs only that one's names, and is no reason for broadcasts.
+    NamesOfCopy,
+}
+
 /// The inherited tags of a value.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) enum Inherited {

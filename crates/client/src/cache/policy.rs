@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::bounds::{bounded, fraction};
 
-use super::inheritance::Form;
+use super::parts::Form;
 use super::table::is_followed;
 
 /// The default of [`Policy::max_wait`].

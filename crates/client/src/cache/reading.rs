@@ -12,10 +12,9 @@ use crate::replicas::clock;
 use crate::value::Value;
 
 use super::entry::{Entry, FAILED, Kind, TagStamp, millis, name_hash, now, unpack};
-use super::inheritance::Form;
 use super::lease::Holder;
 use super::near::Kept;
-use super::parts::{Inherited, Names};
+use super::parts::{Form, Inherited, Names};
 use super::policy::Policy;
 use super::table::{PREFIX, is_followed};
 use super::tracking::{Guard, Tracker};

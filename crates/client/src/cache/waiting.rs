@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Shared;
-use super::inheritance::{Form, Inheritance};
+use super::inheritance::Inheritance;
 use super::lease::Holder;
+use super::parts::Form;
 use super::policy::Policy;
 
 tokio::task_local! {
