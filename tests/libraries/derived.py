@@ -11,6 +11,7 @@ from unittest import mock
 
 from following import Followed
 from larder_cache import Cache
+from larder_cache._plans import tags_of
 from larder_cache._postgres import UNKNOWN
 from sqlalchemy import create_engine, text
 from stage import names
@@ -166,11 +167,12 @@ class Derived(unittest.TestCase):
             print(f"seed {seed}: {dict(counts)}")
             assert not counts["outdated"] and counts["changed"] > 30 and counts["by_row"] > 300 and counts["unknown"] < QUERIES * WRITES / 10
 
-    def test_it_catches_a_variant_that_takes_any_fixed_column_for_the_whole_condition(self) -> None:
-        from larder_cache import _plans
+    def test_it_catches_a_variant_that_forgets_the_other_tables_of_a_join(self) -> None:
+        def only_rows(*arguments: Any) -> set[str]:
+            tags = tags_of(*arguments)
+            return {it for it in tags if "=" in it} or tags
 
-        operands = _plans.operands
-        with mock.patch.object(_plans, "operands", lambda condition, _: operands(condition, " AND | OR ") if " OR " not in condition else operands(condition, " OR ")):
+        with mock.patch("larder_cache._catalog.tags_of", only_rows):
             assert play(0, "psycopg")["outdated"]
 
     def test_a_query_whose_tables_cannot_be_known_gets_only_the_bound(self) -> None:

@@ -1,5 +1,6 @@
 """A PostgreSQL database with a server and a follower of its own."""
 
+import atexit
 import os
 import subprocess
 from importlib import import_module
@@ -7,13 +8,15 @@ from typing import Any
 
 from larder_cache import Cache
 from long_postgres import postgres
-from stage import Server, spawn, until
+from stage import Server, cleanup, spawn, until
 
 
 class Followed:
     def __init__(self) -> None:
         # A disabled kind of scan makes plans seem so costly that each would be compiled.
         self.port, self.server = postgres("-c", "wal_level=logical", "-c", "jit=off"), Server()
+        # The servers must end before the interpreter removes their folders.
+        atexit.register(cleanup.close)
         self.db = self.connect()
         self.url = f"//test@127.0.0.1:{self.port}/postgres"
         self.django = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "test", "HOST": "127.0.0.1", "PORT": self.port}

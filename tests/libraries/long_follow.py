@@ -31,4 +31,4 @@ class Follow(unittest.TestCase):
         run("market.py")
 
     def test_the_example(self) -> None:
-        run(ROOT / "examples/cities/on_postgres.py", "--larder", os.environ["LARDER"], "--seconds", 3)
+        run(ROOT / "examples/cities/on_postgres.py", "--larder", os.environ["LARDER"])
