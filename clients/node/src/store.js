@@ -4,9 +4,10 @@
 const { isAscii = () => false } = require("node:buffer");
 const { Backlog } = require("./backlog.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
-const { outerLoads } = require("./loading.js");
+const { heirs } = require("./loading.js");
 const { compress, decompress } = require("./lz4.js");
 const { Orphans, isRefusal } = require("./orphans.js");
+const { isFollowed } = require("./postgres.js");
 const { Requests, isAnswer } = require("./requests.js");
 const { TAGS_MAX, family, scopedTags, withFamilies } = require("./tags.js");
 const { millis, now, within } = require("./waiting.js");
@@ -15,7 +16,7 @@ const { millis, now, within } = require("./waiting.js");
  * @typedef {import("./driver.js").Word} Word
  * @typedef {{tags: readonly string[], stale?: number}} Reader
  * @typedef {"stored" | "refused" | "failed"} Outcome What has become of a loaded value. The server refuses it if its lease has ended.
- * @typedef {{ttl: number, stale: number, holdsOff?: boolean}} Times With `holdsOff`, a value from just after an invalidation ends early.
+ * @typedef {{ttl: number, stale: number, holdsOff?: boolean, age?: number}} Times With `holdsOff`, a value from just after an invalidation ends early. The data may be `age` older than the lease.
  * @typedef {{name: string, entry: Entry, times: Times, tags: string[]}} Loaded
  * @typedef {object} Entry What is known of a key.
  * @property {"hit" | "miss" | "busy" | "down" | "nested"} state
@@ -26,6 +27,7 @@ const { millis, now, within } = require("./waiting.js");
  * @property {boolean} [isStale]
  * @property {number} [freshUntil] The end of the TTL, if the server has reported it.
  * @property {string[]} [tags] With their scopes, if the read has asked for them.
+ * @property {number} [asOf] The last time at which a value with the follower's tags was known to be current.
  * @property {boolean} [isFull] The server has no memory for a lease. It still serves hits, so loads are not limited as in an outage.
  * @property {{id: string, began: number}} [lease] Another caller's lease. A token beside it may store, but must not release.
  */
@@ -35,6 +37,7 @@ const PLAIN_ABSENT = Buffer.from("\0absent");
 const PROBE_INTERVAL = 5;
 const WARNING_INTERVAL = 10;
 const SERVER_LEASE = 10;
+const AGE_MAX = 3600;
 const RESTS_MAX = 10_000;
 /** One command with more keys would hold the server up for other clients. */
 const BATCH_MAX = 250;
@@ -78,6 +81,13 @@ function withoutValue(entry, hasShared) {
   return { ...empty(ownsLease(entry) ? "miss" : "busy", validAt, token), lease };
 }
 
+/** In place of its value, a missing part may have tags for the outer value. @param {Buffer} state @param {any} data */
+function withoutTags(state, data) {
+  if (!Array.isArray(data) || state.length !== "miss".length) return data;
+  for (const heir of heirs()) for (const tag of data) heir.inherited.add(`${tag}`);
+  return null;
+}
+
 /** @param {unknown} cause */
 function refuseShared(cause) {
   if (!/cannot be merged between regions/.test(`${cause}`)) return;
@@ -103,6 +113,8 @@ class Store extends Requests {
   #rests = new Map();
   #warned = new Set();
   #orphans;
+  /** A framework keeps track of how its own entries nest. */
+  holdsParts = true;
   counts = { hits: 0, staleHits: 0, outageHits: 0, misses: 0, loads: 0, loadErrors: 0, loadSeconds: 0, waits: 0, fallbacks: 0, refusedStores: 0, failedInvalidations: 0 };
 
   /** @param {import("./driver.js").Driver} driver @param {import("./settings.js").Settings} settings */
@@ -181,7 +193,7 @@ class Store extends Requests {
 
   /** The tags are wanted if an outer value may inherit them, or if they may outdate the entry in this process. @param {boolean} shares */
   #replyOptions(shares) {
-    const isPart = outerLoads().length > 0;
+    const isPart = this.holdsParts && heirs().length > 0;
     if (isPart && now() >= this.#oldUntil) return ["DETAILS", "LZ4", "PART"];
     const wantsTags = shares || isPart || this.#settings.localTtl || this.#settings.outageTtl || !this.backlog.isEmpty;
     return wantsTags ? ["DETAILS", "LZ4", "WITHTAGS"] : this.#wantsDetails ? ["DETAILS", "LZ4"] : [];
@@ -296,7 +308,8 @@ class Store extends Requests {
    */
   #entryOf(name, reply, reader, shares, sent) {
     if (this.#lacksDetails(reply)) return this.read(name, reader, shares);
-    const [state, data, token, ageMs, id] = reply;
+    const [state, found, token, ageMs, id] = reply;
+    const data = withoutTags(state, found);
     if (PLAIN.equals(state)) return this.#discard(name);
     const entry = !data && state.length !== "absent".length ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token, state);
     if (!entry) return this.#discard(name);
@@ -325,7 +338,7 @@ class Store extends Requests {
     try {
       const reply = await this.noted(this.#askEntry(name, ["LEASE", "0"]), name, this.#settings.requestTimeout);
       if (this.#lacksDetails(reply)) return this.peek(name, hasTags);
-      const [state, data] = reply;
+      const [state, data] = [reply[0], withoutTags(reply[0], reply[1])];
       const entry = `${state}` === "miss" || PLAIN.equals(state) ? undefined : this.#hit(sent, data, null, state);
       return entry && this.#isOutdated(entry) ? { ...empty("down"), tags: entry.tags } : (entry ?? empty("miss", sent));
     } catch (error) {
@@ -450,6 +463,18 @@ class Store extends Requests {
     return empty("miss", sent);
   }
 
+  /** Marks the start of a load without a lease. A server of release 0.8 gives none. @param {string} name @returns {Promise<string | undefined>} */
+  async ticket(name) {
+    if (now() < this.#oldUntil) return undefined;
+    try {
+      return `${(await this.#send("CACHE.TICKET", name))[0]}`;
+    } catch (error) {
+      if (!isUnknown(error) && !isForbidden(error)) throw error;
+      this.#oldUntil = now() + PROBE_INTERVAL;
+      return undefined;
+    }
+  }
+
   /** @param {string} name @returns {Promise<Buffer | undefined>} */
   async reserve(name) {
     return this.#send("CACHE.RESERVE", name, `${millis(this.#settings.lease)}`).catch((error) => {
@@ -459,7 +484,7 @@ class Store extends Requests {
   }
 
   /**
-   * @param {number} validAt @param {Buffer | null | [number, Buffer, Buffer | null, Buffer[]?]} reply The value's part of a reply, or a plain value.
+   * @param {number} validAt @param {Buffer | null | [number, Buffer, Buffer | null, Buffer[]?, number?]} reply The value's part of a reply, or a plain value.
    * @param {Buffer | null} token @param {Buffer} [state] A plain value has none. @returns {Entry | undefined}
    */
   #hit(validAt, reply, token, state) {
@@ -469,10 +494,10 @@ class Store extends Requests {
         if (reply && reply.length > LARGE) this.#wantsDetails = true;
         return { state: "hit", validAt, data: reply, token, value: this.decode(reply), isStale: state && state.length !== "hit".length, tags: unreported };
       }
-      const [freshMs, encoding, stored, names] = reply;
+      const [freshMs, encoding, stored, names, ageMs] = reply;
       const tags = names?.map(String) ?? unreported;
       const data = stored && encoding.length === "lz4".length ? decompress(stored) : stored;
-      return { state: "hit", validAt, data, token, value: this.decode(data), freshUntil: validAt + freshMs / 1000, isStale: !freshMs, tags };
+      return { state: "hit", validAt, data, token, value: this.decode(data), freshUntil: validAt + freshMs / 1000, isStale: !freshMs, tags, asOf: ageMs === undefined ? undefined : validAt - ageMs / 1000 };
     } catch (error) {
       // The message may quote the value.
       this.warn("Replacing a value that cannot be decoded", error instanceof Error ? error.name : "Error");
@@ -512,7 +537,7 @@ class Store extends Requests {
     const settled = batch?.size === values.length ? replies : await Promise.all(replies);
     return values.map(({ name, entry }, at) => {
       if (settled[at] instanceof Error) {
-        this.warn("A loaded value was not stored", settled[at]);
+        this.warn(OLD_SERVER.test(`${settled[at]}`) ? "A followed value was not stored, because that needs Larder 0.9" : "A loaded value was not stored", settled[at]);
         void this.release(name, entry);
         return "failed";
       }
@@ -560,10 +585,12 @@ class Store extends Requests {
   }
 
   /** @param {Times} times @param {boolean} isAbsent @param {string[]} tags */
-  #storeOptions({ ttl, stale, holdsOff }, isAbsent, tags) {
+  #storeOptions({ ttl, stale, holdsOff, age = 0 }, isAbsent, tags) {
     const options = ["TTL", `${millis(ttl)}`, "JITTER", `${Math.round(this.#settings.jitter * 100)}`];
     if (stale) options.push("STALE", `${millis(stale)}`);
     if (holdsOff && this.#settings.holdoff && now() >= this.#oldUntil) options.push("HOLDOFF", `${millis(this.#settings.holdoff)}`);
+    // A server of release 0.8 would keep a followed value for its whole TTL, and must refuse it for this option.
+    if ((age && now() >= this.#oldUntil) || tags.some(isFollowed)) options.push("AGE", `${millis(Math.min(age, AGE_MAX))}`);
     if (isAbsent) options.push("ABSENT");
     if (tags.length) options.push("TAGS", `${tags.length}`, ...tags);
     return options;
@@ -571,11 +598,13 @@ class Store extends Requests {
 
   /**
    * Stores a value from its writer, which ends the lease of any running load. If the server refuses a condition, it keeps no older value.
-   * @param {string} name @param {Buffer | null} data @param {{ttl: number, stale: number}} times @param {string[]} tags @param {Word[]} condition
+   * @param {string} name @param {Buffer | null} data @param {Times} times @param {string[]} tags @param {Word[]} condition
    */
   async put(name, data, times, tags, condition = []) {
     try {
-      if (!Number(await this.#set(name, data, times, tags, condition))) this.count("refusedStores");
+      if (Number(await this.#set(name, data, times, tags, condition))) return true;
+      this.count("refusedStores");
+      return false;
     } catch (error) {
       if (tags.length && UNKNOWN.test(`${error}`)) throw new TagsUnsupported();
       if (UNKNOWN.test(`${error}`)) {
@@ -589,6 +618,7 @@ class Store extends Requests {
         throw error;
       }
     }
+    return true;
   }
 
   /** @param {string} name @param {Buffer | null} data @param {{ttl: number, stale: number}} times @param {string[]} tags @param {Word[]} token */

@@ -3,45 +3,39 @@
 import math
 import re
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
-from ._backlog import CLEARS, KEYS, MATCHES, Group
+from ._backlog import CLEARS, KEYS, MATCHES, VALUES, Group
 from ._breaker import ONLY_SHARD
 from ._codecs import Codec
 from ._commits import on_commit
+from ._connections import is_in_memory
 from ._django_reads import Reads, is_session
 from ._django_values import PlainValues, Rendered, is_value, own_patterns
 from ._engine import Engine
 from ._globs import escaped
 from ._lifetime import Lifetime
 from ._loading import Call
-from ._options import CacheError, TagsUnsupported, settings_for
+from ._locks import SESSIONS, Markers
+from ._options import TIMES, CacheError, TagsUnsupported, settings_for
 from ._renders import Renders
 from ._requests import KNOWN_OUTAGE
 from ._runtime import Threads, finish, log, now
 from ._store import Store
 from ._tags import shared_scope
+from ._waiting import WAIT, wait_for_follower
 from ._writes import Since
 
-OPTIONS = {
-    "holdoff",
-    "max_wait",
-    "timeout",
-    "request_timeout",
-    "lease",
-    "max_load_time",
-    "max_loads",
-    "max_fallback_loads",
-    "refresh_pause",
-    "on_event",
-    "take_leases",
-}
+# Local copies would miss what plain commands change.
+OPTIONS = {*TIMES, "follow", "max_loads", "max_fallback_loads", "on_event", "take_leases"} - {"local_ttl", "outage_ttl"}
 # Before release 8, redis-py waits for ever by default.
 TIMEOUTS = {"socket_timeout": 5, "socket_connect_timeout": 5}
 # The lease of a page is not extended, because a response may be dropped without being rendered.
@@ -94,6 +88,9 @@ class Leases(BaseCache):
         literal = escaped(self.key_prefix if prefix is None else prefix)
         return str(self.key_func(pattern, literal, self.version if version is None else version))
 
+    def _own_patterns(self) -> list[str]:
+        return own_patterns(lambda key, version: str(self.key_func(key, self.key_prefix, version)), self.version)
+
     @cached_property
     def _engines(self) -> Engines:
         return shared.get(self._identity) or shared.setdefault(self._identity, self._open())
@@ -109,9 +106,14 @@ class Leases(BaseCache):
         pages = Store(runtime, replace(settings, codec=Rendered(compressor), lease=lease))
         pages.counts = values.counts
         rendered = [self._pattern(it, None) for it in ("views.decorators.cache.cache_page.*", "template.cache.*")]
-        # No pattern tells cached values from sessions, so those are never emptied.
         scope = shared_scope(self.key_prefix + ":")
-        engine = Engine(values, "", [], shared_scope=scope)
+        everything: list[str] = []
+        with suppress(ImproperlyConfigured):
+            # A KEY_FUNCTION may hash the keys, after which sessions look like values.
+            everything = self._own_patterns() if SESSIONS in self._pattern(SESSIONS, None) else []
+        engine = Engine(values, "", everything, shared_scope=scope)
+        engine.emptying = VALUES
+        values.backlog.markers = None if is_in_memory(client) else Markers(self.key_prefix)
         return Engines(
             engine,
             Renders(Engine(pages, "", rendered, limited_with=engine, shared_scope=scope)),
@@ -130,8 +132,9 @@ class Leases(BaseCache):
         version: int | None = None,
         *,
         tags: Sequence[str] = (),
+        follow: bool | str | None = None,
     ) -> Any:
-        """A value with tags is returned only by this method, and is missing to `get`."""
+        """A value with tags or `follow` is returned only by this method, and is missing to `get`."""
         ttl = self._seconds(timeout)
         if ttl == 0:
             return super().get_or_set(key, default, timeout, version)
@@ -143,8 +146,9 @@ class Leases(BaseCache):
             return default() if callable(default) else default
 
         call = Call(load, Lifetime(ttl or math.inf, 0), tags, store.settings.timeout)
+        call.follow = store.settings.follow if follow is None else follow
         # Without a lease, no tag could invalidate the value. And a transaction must not read what it has invalidated.
-        if tags and (not self.takes_leases or self.renders.store.hides(name)):
+        if (tags or call.follow) and (not self.takes_leases or self.renders.store.hides(name)):
             with self._engines.values.uncached(tags):
                 return load(name)
         value = finish(self._engines.values.get(name, call))
@@ -162,6 +166,11 @@ class Leases(BaseCache):
         self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, **options: Any
     ) -> Any:
         return await sync_to_async(self.get_or_set)(key, default, timeout, version, **options)
+
+    def wait_for_follower(self, connection: Any = None, timeout: float = WAIT) -> bool:
+        """Waits until the follower has invalidated what the commits so far have outdated. Returns False after the timeout."""
+        connection = connection or import_module("django.db").connection
+        return finish(wait_for_follower(self._engines.values, connection, timeout))
 
     def delete_on_commit(self, key: Any, version: int | None = None, using: str | None = None) -> None:
         """Deletes a key when the transaction of the database `using` commits, or at once outside a transaction.
@@ -314,20 +323,44 @@ class Leases(BaseCache):
 
     def clear(self) -> Any:
         """Deletes this back end's keys in all versions, apart from those that regions share."""
-        patterns = own_patterns(lambda key, version: str(self.key_func(key, self.key_prefix, version)), self.version)
+        patterns = self._own_patterns()
         counts = [self._deleting(CLEARS, [it], partial(self._sweep, it, keeps_shared=True)) for it in patterns]
         return None if None in counts else True
 
-    def _writing(self, key: Any, version: int | None, write: Callable[[], Any], is_lock: bool, timeout: Any) -> Any:
+    def _writing(self, key: Any, version: int | None, write: Callable[[], Any], is_lock: bool) -> Any:
         store, name = self._engines.values.store, self._name(key, version)
+        was_lock = name in store.backlog.writes.locks
         # Django creates a session with `add`, and its deletion at a logout must last.
-        is_lock, began = is_lock and not is_session(key), now()
-        result = store.backlog.writes.record(name, write, is_lock)
-        if result and is_lock and (ttl := self._seconds(timeout)):
+        result = store.backlog.writes.record(name, write, is_lock and not is_session(key))
+        if result and store.backlog.markers and was_lock and not is_lock:
+            finish(store.backlog.markers.unmark(store, name))
+        return result
+
+    def _adding(self, key: Any, value: Any, timeout: Any, version: int | None, plain: Callable[[], Any]) -> Any:
+        """Creates a key together with its marker. `plain` does without one."""
+        store, name, ttl = self._engines.values.store, self._name(key, version), self._seconds(timeout)
+        markers, expiry = store.backlog.markers, 0
+        request = markers and ttl != 0 and not is_session(key) and markers.adding(name, store.encode(value) or b"", ttl)
+
+        def add() -> Any:
+            nonlocal expiry
+            if not request:
+                return plain()
+            [reply] = finish(store.send([request], store.settings.deletion_timeout))
+            if not isinstance(reply, Exception):
+                expiry = reply or 0
+                return reply is not None
+            if not store.is_outage(reply):
+                return plain()
+            if not self._ignores_errors():
+                raise reply
+            store.warn("The cache's 'add' failed, and IGNORE_EXCEPTIONS is set", reply)
+            return None
+
+        result = self._writing(key, version, add, True)
+        if expiry:
             # The key may as well be a cached value, whose failed deletion must be repeated.
-            [expiry] = finish(store.send([("PEXPIRETIME", name)]))
-            if isinstance(expiry, int) and expiry > 0 and now() < began + ttl:
-                store.backlog.writes.take_lock(name, expiry)
+            store.backlog.writes.take_lock(name, expiry)
         return result
 
     def add(
@@ -339,9 +372,11 @@ class Leases(BaseCache):
         *args: Any,
         **options: Any,
     ) -> Any:
-        return self._writing(
-            key, version, partial(super().add, key, value, timeout, version, *args, **options), True, timeout
-        )
+        add = partial(super().add, key, value, timeout, version, *args, **options)
+        # With further arguments of django-redis, the request may be part of a pipeline.
+        if any([*args, *options.values()]):
+            return self._writing(key, version, add, True)
+        return self._adding(key, value, timeout, version, add)
 
     def set(
         self,
@@ -352,13 +387,10 @@ class Leases(BaseCache):
         *args: Any,
         **options: Any,
     ) -> Any:
-        return self._writing(
-            key,
-            version,
-            partial(super().set, key, value, timeout, version, *args, **options),
-            bool(options.get("nx")),
-            timeout,
-        )
+        write = partial(super().set, key, value, timeout, version, *args, **options)
+        if not args and [name for name, it in options.items() if it] == ["nx"]:
+            return self._adding(key, value, timeout, version, write)
+        return self._writing(key, version, write, bool(options.get("nx")))
 
     def set_many(
         self, data: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *args: Any, **options: Any

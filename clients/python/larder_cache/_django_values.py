@@ -77,7 +77,7 @@ class PlainValues(Store):
 
     def tags_to_store(self, own: Sequence[str], parts: Parts, entries: Iterable[Entry]) -> list[str]:
         """The keys of its parts alone do not make a value an entry, which `get` could not read."""
-        return super().tags_to_store(own, parts, entries) if own or parts.inherited - parts.keys else []
+        return super().tags_to_store(own, parts, entries) if own or parts.follow or parts.inherited - parts.keys else []
 
     def encode(self, value: Any) -> bytes:
         data: object = self.settings.codec.dumps(value)
@@ -99,7 +99,7 @@ class PlainValues(Store):
         except ResponseError as error:
             if not says(error, "MIXED") and not isinstance(error, NoPermissionError):
                 raise
-            if not is_region(self.runtime.client):
+            if not await self.is_region():
                 return None
             if not keeps_shared:
                 raise
@@ -127,13 +127,6 @@ class Rendered:
 
 def is_value(data: bytes | None) -> bool:
     return data is not None and not data.startswith((ENTRY_MAGIC, STAMP))
-
-
-def is_region(client: Any) -> bool:
-    """In a region, SCAN misses the keys that only other regions hold."""
-    with suppress(ResponseError):
-        return bool(client.info("regions").get("regions_enabled"))
-    return False
 
 
 def own_patterns(make_key: Callable[[str, Any], str], version: Any) -> list[str]:

@@ -6,21 +6,29 @@
 pub mod body;
 pub mod changed;
 pub mod contents;
+mod followed;
 mod many;
 mod options;
 pub mod selection;
+pub(crate) mod ticket;
 mod write_through;
 
 use std::borrow::Cow;
 
+use larder_base::Slot;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_protocol::reply::Reply;
 use larder_store::key_history::Cause;
 use larder_store::keyspace::tags::Load;
-use larder_store::keyspace::tags::names::{self, TAGGED_ABSENT, TAGGED_VALUE};
+use larder_store::keyspace::tags::names::{
+    self, FOLLOWED_ABSENT, FOLLOWED_VALUE, Stamp, TAGGED_ABSENT, TAGGED_VALUE,
+};
 use larder_store::{Deadline, Keyspace, Kind, Text};
 
+use self::followed::Entry;
+pub use self::followed::Place;
+pub(crate) use self::followed::detach_copy;
 use self::options::{Details, GetOptions, SetOptions, Token};
 use self::selection::BAD_TAGS;
 use crate::args::Args;
@@ -141,13 +149,14 @@ pub const COMMANDS: &[Command] = &[
         keys: ENTRY,
         since: "0.1.0",
         summary: "Caches a value, unless the lease under which it was loaded has ended.",
-        usage: "key value TTL milliseconds [TOKEN token] [VERSION number] [STALE milliseconds] [JITTER percent] [AGE milliseconds] [HOLDOFF milliseconds] [ABSENT] [LOCAL] [TAGS count tag [tag ...]]",
+        usage: "key value TTL milliseconds [TOKEN token] [TICKET ticket] [VERSION number] [STALE milliseconds] [JITTER percent] [AGE milliseconds] [HOLDOFF milliseconds] [ABSENT] [LOCAL] [TAGS count tag [tag ...]]",
         ..Command::data(
             Group::String,
             set,
             Rules::LEASE.invalidates(Invalidates::AfterWriteThrough).stands_for(&["set"]),
         )
     },
+    ticket::TICKET,
 ];
 
 const NOT_AN_ENTRY: CommandError = CommandError::text(
@@ -161,6 +170,9 @@ const IN_CHUNKS: CommandError = CommandError::text(
 );
 const UNREADABLE: CommandError = CommandError::text(
     "ERR the entry is damaged, too large or in an unknown format: delete it to have it loaded again",
+);
+const NEEDS_TOKEN: CommandError = CommandError::text(
+    "ERR tags that begin with pg/ need the TOKEN of CACHE.GET, which shows when the load began",
 );
 
 fn count(counter: &mut u32) {
@@ -237,13 +249,15 @@ impl Head {
 
 /// How a caller gets a servable entry.
 #[derive(Clone, Copy)]
-struct Form {
+struct Form<'t> {
     /// The reply ends with the age and the ID of a lease.
     has_lease: bool,
     /// The reply is the value alone.
     is_bare: bool,
     details: Option<Details>,
     with_tags: bool,
+    /// A further tag for the value that is built from this one.
+    change: Option<&'t [u8]>,
     /// The most bytes that are decompressed.
     limit: usize,
 }
@@ -252,9 +266,9 @@ struct Form {
 #[inline]
 fn begin_answer<'o>(
     reply: &mut Reply<'o>,
-    (head, body): (Head, &[u8]),
+    Entry { head, body, confirmed, .. }: Entry<'_>,
     now: u64,
-    form: Form,
+    form: Form<'_>,
     write_value: impl FnOnce(&mut Reply<'o>, &[u8]),
 ) -> Result<(), CommandError> {
     let (tags, body) = match head.kind {
@@ -279,7 +293,9 @@ fn begin_answer<'o>(
         false => b"$5\r\nstale\r\n",
     });
     if form.details.is_some() {
-        reply.array(3 + usize::from(form.with_tags));
+        reply.array(
+            3 + usize::from(form.with_tags) + usize::from(form.with_tags && confirmed.is_some()),
+        );
         reply.integer(head.fresh_until.saturating_sub(now).min(NEVER).cast_signed());
         reply.bulk(if stays_packed { b"lz4" } else { b"plain" });
     }
@@ -289,16 +305,26 @@ fn begin_answer<'o>(
         write_value(reply, &value);
     }
     if form.with_tags {
-        reply.array(names::of_body(tags).count());
-        names::of_body(tags).for_each(|name| reply.bulk(name));
+        reply.array(names::of_body(tags).chain(form.change).count());
+        names::of_body(tags).chain(form.change).for_each(|name| reply.bulk(name));
+        if let Some(confirmed) = confirmed {
+            reply.integer(now.saturating_sub(confirmed).cast_signed());
+        }
     }
     Ok(())
 }
 
-fn begin_without_value(reply: &mut Reply<'_>, state: &[u8]) {
+fn begin_without_value(reply: &mut Reply<'_>, state: &[u8], change: Option<&[u8]>) {
     reply.array(3);
     reply.bulk(state);
-    reply.null();
+    write_no_value(reply, change);
+}
+
+/// A missing part may still have a tag for the outer value, which takes the place of the value.
+fn write_no_value(reply: &mut Reply<'_>, change: Option<&[u8]>) {
+    let Some(tag) = change else { return reply.null() };
+    reply.array(1);
+    reply.bulk(tag);
 }
 
 /// Answers a CACHE.GET if that changes nothing and needs no decompression. Otherwise it writes nothing and returns false.
@@ -309,21 +335,23 @@ pub fn answer_hit<'o>(
     reply: &mut Reply<'o>,
     args: Args<'_>,
     text: Text<'_>,
+    place: Place<'_>,
     now: Millis,
     write_value: impl FnOnce(&mut Reply<'o>, &[u8]),
 ) -> bool {
     let now = unsigned(now);
     let Ok((head, body)) = parts(text) else { return false };
     let left = head.fresh_until.saturating_sub(now);
+    let entry = Entry::checked(head, body, || place);
     let is_answered = left > head.fresh_until.saturating_sub(head.stored) / 4
-        && head.is_servable(now) == Ok(true)
+        && now < entry.head.fresh_until
+        && entry.head.is_servable(now) == Ok(true)
         && GetOptions::parse(args, now).is_ok_and(|options| {
             let GetOptions { details, with_tags, is_forced, is_part, .. } = options;
             // No decompressed value is within a limit of 0.
-            let form = Form { has_lease: false, is_bare: false, details, with_tags, limit: 0 };
-            !is_forced
-                && !is_part
-                && begin_answer(reply, (head, body), now, form, write_value).is_ok()
+            let (change, limit) = (None, 0);
+            let form = Form { has_lease: false, is_bare: false, details, with_tags, change, limit };
+            !is_forced && !is_part && begin_answer(reply, entry, now, form, write_value).is_ok()
         });
     if is_answered {
         reply.null();
@@ -349,24 +377,29 @@ fn read(
 ) -> Result<Outcome, CommandError> {
     let now = unsigned(ctx.keys.now());
     let (keyspace, only_reads) = (ctx.keys.keyspace(), options.lease_ms == 0);
-    if options.is_part {
-        keyspace.tags().nesting().note_part(ctx.keys.db());
-    }
+    let read_part = || keyspace.tags().read_part(ctx.keys.db(), key, ctx.keys.now());
+    let change = options.is_part.then(read_part).flatten();
+    let change = change.as_deref();
+    let db = ctx.keys.db();
     let text = ctx.keys.read_string(key)?;
     let entry = match text.map(|text| (text, parts(text))) {
         Some((text, Err(_))) if options.is_part => return Ok(answer_plain(&mut ctx.reply, text)),
         found => found.map(|(_, entry)| entry).transpose()?,
     };
-    let head = entry.map(|(head, _)| head);
+    let entry = entry.map(|(head, body)| {
+        Entry::checked(head, body, || Place { keyspace, db, slot: Slot::of_key(key).get() })
+    });
+    let head = entry.map(|it| it.head);
     let form = Form {
         has_lease: false,
         is_bare: false,
         details: options.details,
         with_tags: options.with_tags,
+        change,
         limit: ctx.settings.text_max,
     };
     if let Some(share_ms) = options.share_ms
-        && let Some(entry @ (head, _)) = entry
+        && let Some(entry @ Entry { head, .. }) = entry
         && head.is_leased(now)
         && ctx.write_refusal.is_none()
     {
@@ -379,17 +412,17 @@ fn read(
                 ctx.keys.tally.hits -= 1;
                 ctx.reply.array(WITH_LEASE);
                 ctx.reply.bulk(b"busy");
-                ctx.reply.null();
+                write_no_value(&mut ctx.reply, change);
             }
             describe_lease(&mut ctx.reply, &head, share_ms, now, keyspace);
             return Ok(Outcome::Done);
         }
     }
     match (entry, &ctx.write_refusal) {
-        (Some(entry @ (head, _)), refusal) if head.is_servable(now)? => {
+        (Some(entry @ Entry { head, .. }), refusal) if head.is_servable(now)? => {
             let is_served = only_reads
                 || refusal.is_some()
-                || !(options.is_forced || head.wants_refresh(now, ctx.rng));
+                || !(options.is_forced || entry.refresh_head(now).wants_refresh(now, ctx.rng));
             // Parsing an array for each hit would double what a batch costs its client.
             let is_bare = is_served
                 && options.is_batch
@@ -407,7 +440,7 @@ fn read(
         }
         _ if only_reads => {
             recount_as_miss(ctx, key, head);
-            begin_without_value(&mut ctx.reply, b"miss");
+            begin_without_value(&mut ctx.reply, b"miss", change);
             ctx.reply.null();
             return Ok(Outcome::Done);
         }
@@ -418,17 +451,17 @@ fn read(
             return Err(refusal);
         }
         // A forced refresh ends another load, but not the reservation of a writer.
-        (Some((head, _)), None)
+        (Some(Entry { head, .. }), None)
             if head.is_leased(now) && !(options.is_forced && head.lease_age(now).1) =>
         {
             // The caller asks again, and only its last answer is a hit or a miss.
             ctx.keys.tally.hits -= 1;
-            return Ok(wait(ctx, args, options, &head));
+            return Ok(wait(ctx, args, options, &head, change));
         }
         (None, None) if ctx.lacks_memory => return Err(CommandError::OUT_OF_MEMORY),
         _ => {
             recount_as_miss(ctx, key, head);
-            begin_without_value(&mut ctx.reply, b"miss");
+            begin_without_value(&mut ctx.reply, b"miss", change);
         }
     }
     give_lease(ctx, key, head, options.lease_ms)
@@ -501,10 +534,16 @@ fn recount_as_miss(ctx: &mut Context<'_>, key: &[u8], head: Option<Head>) {
 }
 
 /// Another caller is loading. This one looks again when the key changes, or the lease or its own patience ends.
-fn wait(ctx: &mut Context<'_>, args: Args<'_>, options: &GetOptions, head: &Head) -> Outcome {
+fn wait(
+    ctx: &mut Context<'_>,
+    args: Args<'_>,
+    options: &GetOptions,
+    head: &Head,
+    change: Option<&[u8]>,
+) -> Outcome {
     let now = unsigned(ctx.keys.now());
     if !ctx.may_block || options.wait_until <= now {
-        begin_without_value(&mut ctx.reply, b"busy");
+        begin_without_value(&mut ctx.reply, b"busy", change);
         ctx.reply.null();
         return Outcome::Done;
     }
@@ -521,10 +560,10 @@ fn wait(ctx: &mut Context<'_>, args: Args<'_>, options: &GetOptions, head: &Head
     })
 }
 
-/// Whether a CACHE.SET follows a write to the database, and not a load. Without a token it does, unless it says LOCAL.
+/// Whether a CACHE.SET follows a write to the database, and not a load. Without a token or ticket it does, unless it says LOCAL.
 pub fn ends_write_through(args: Args<'_>) -> bool {
     SetOptions::parse(args)
-        .is_ok_and(|it| !it.is_local && it.token.is_none_or(Token::is_reservation))
+        .is_ok_and(|it| !it.is_local && it.token.or(it.ticket).is_none_or(Token::is_reservation))
 }
 
 fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
@@ -539,10 +578,15 @@ fn put(
 ) -> Result<Outcome, CommandError> {
     let now = unsigned(ctx.keys.now());
     let has_tags = !options.tags.is_empty();
-    let names = match has_tags {
+    let mut names = match has_tags {
         true => names::encode(options.tags).ok_or(BAD_TAGS)?,
         false => Vec::new(),
     };
+    let is_followed = names::any_followed(options.tags);
+    if is_followed {
+        // The names are looked up before the load is judged, so a change of them in between refuses the load.
+        names.splice(..0, stamp(ctx, key, options)?.to_bytes());
+    }
     let old = head_at(ctx, key)?;
     if let Some(token) = options.token.filter(|it| it.is_reservation())
         && !write_through::admit(ctx, key, old, token, options.version)
@@ -553,6 +597,8 @@ fn put(
         return Ok(refuse_value(ctx));
     }
     let (kind, value) = match options.absent {
+        true if is_followed => (FOLLOWED_ABSENT, &b""[..]),
+        false if is_followed => (FOLLOWED_VALUE, value),
         true => (if has_tags { TAGGED_ABSENT } else { ABSENT }, &b""[..]),
         false => (if has_tags { TAGGED_VALUE } else { VALUE }, value),
     };
@@ -562,9 +608,9 @@ fn put(
         ));
     }
     let mut end = NEVER;
-    if let Some((token, old)) = options.token.zip(old) {
-        let Some(latest) = judge_load(ctx, key, token, options) else {
-            end_lease(ctx, key, &old)?;
+    if let Some(start) = options.start() {
+        let Some(latest) = judge_load(ctx, key, start, options) else {
+            options.token.and(old).map_or(Ok(()), |old| end_lease(ctx, key, &old))?;
             return Ok(refuse_value(ctx));
         };
         end = latest;
@@ -578,7 +624,7 @@ fn put(
         version: options.version.unwrap_or(old.map_or(0, |old| old.version)),
         stored: now,
         fresh_until: fresh_until.min(end),
-        load_ms: match options.token {
+        load_ms: match options.start() {
             // An early refresh would only bring another value that ends at the same time.
             Some(_) if end < fresh_until => 0,
             Some(token) => token.age_ms(now).max(1),
@@ -590,6 +636,15 @@ fn put(
     store(ctx, key, &head.with_names_and_value(&names, value), Deadline::At(moment(head.until)));
     ctx.reply.integer(1);
     Ok(Outcome::Done)
+}
+
+/// What a followed entry records about its load.
+fn stamp(ctx: &Context<'_>, key: &[u8], options: &SetOptions<'_>) -> Result<Stamp, CommandError> {
+    let (token, now) =
+        (options.token.and(options.start()).ok_or(NEEDS_TOKEN)?, unsigned(ctx.keys.now()));
+    let loaded = now.saturating_sub(u64::from(token.age_ms(now)) + options.age_ms.unwrap_or(0));
+    let (sources, slot) = (ctx.keys.keyspace().tags().sources(), ctx.keys.locate(key).slot);
+    Ok(Stamp { loaded, source_id: sources.extender(ctx.keys.db(), slot, options.tags) })
 }
 
 /// Checks a load against the recent invalidations. Returns the time at which its value must end, or `None` if it is refused.

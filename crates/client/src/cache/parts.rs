@@ -1,12 +1,29 @@
-//! The tags that a value inherits from the cached values that its loader reads. Knows no value types.
+//! What a value depends on besides its own key: its tags, and the cached values that its loader has read. Knows no value types.
 //!
-//! Each is the key of a tag's stamp, with the stamp from before that read. The value is current while all stamps are.
+//! Larder indexes *names*, and deletes the entry when one is invalidated. On other servers each tag has a *stamp* in a key of its
+//! own, and the value is current while all stamps are as they were before its load.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::table::is_followed;
 
 /// The stamps of inherited tags by their keys.
 pub(super) type Parts = BTreeMap<Vec<u8>, u64>;
+/// Tags with their scopes, and the keys of parts.
+pub(super) type Names = BTreeSet<Bytes>;
+
+/// What a load inherits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    Stamps,
+    Names,
+    /// A copy is deleted with its original, so it needs only that one's names, and is no reason for broadcasts.
+    NamesOfCopy,
+}
 
 /// The inherited tags of a value.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -14,6 +31,8 @@ pub(super) enum Inherited {
     #[default]
     Nothing,
     Known(Arc<Parts>),
+    /// The server indexes them. Those of an entry include its own tags. The time is that of its oldest data, if that matters.
+    Named(Arc<Names>, Option<Instant>),
     /// They are too many, or a stamp is missing. Neither this value nor one that is built from it may be stored.
     Unknown,
 }
@@ -24,14 +43,39 @@ impl From<Parts> for Inherited {
     }
 }
 
+impl From<Names> for Inherited {
+    fn from(names: Names) -> Self {
+        if names.is_empty() { Self::Nothing } else { Self::Named(Arc::new(names), None) }
+    }
+}
+
 impl Inherited {
     pub(super) fn parts(&self) -> Option<&Parts> {
         static NONE: Parts = Parts::new();
         match self {
             Self::Nothing => Some(&NONE),
             Self::Known(parts) => Some(parts),
-            Self::Unknown => None,
+            Self::Named(..) | Self::Unknown => None,
         }
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &Bytes> {
+        let names = if let Self::Named(names, _) = self { Some(&**names) } else { None };
+        names.into_iter().flatten()
+    }
+
+    /// Data that is as old as this time.
+    pub(super) fn from_time(time: Option<Instant>) -> Self {
+        time.map_or(Self::Unknown, |time| Self::Named(Arc::default(), Some(time)))
+    }
+
+    pub(super) fn as_of(&self) -> Option<Instant> {
+        if let Self::Named(_, time) = self { *time } else { None }
+    }
+
+    /// Whether `larder follow` invalidates one of the names.
+    pub(super) fn is_followed(&self) -> bool {
+        self.names().any(is_followed)
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &Vec<u8>> {

@@ -2,17 +2,18 @@
 
 use std::any::Any;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use crate::error::Result as StoreResult;
+use crate::error::{Error, Result as StoreResult};
 
+use super::basis::Basis;
 use super::change::Changed;
-use super::entry::{Entry, Head, Kind, TagStamp, millis, now, pack};
+use super::entry::{Entry, Head, Kind, millis, now, pack};
 use super::lease::{FAILED_PAUSE, Held};
 use super::parts::Inherited;
-use super::policy::Policy;
+use super::policy::{LAG_MAX, Policy};
 use super::store::ttl_millis;
 use super::{Cache, CacheError, Cached, Loaded};
 
@@ -23,10 +24,18 @@ pub(super) struct Encoded {
     packing: u8,
     version: u64,
     ttl: Option<Duration>,
+    pub(super) age: Duration,
     pub(super) inherited: Inherited,
 }
 
 impl Encoded {
+    /// Takes over what the value depends on. Its load has begun at `started`.
+    pub(super) fn inherit(&mut self, inherited: Inherited, started: Instant) {
+        let age =
+            inherited.as_of().map_or(Duration::ZERO, |it| started.saturating_duration_since(it));
+        (self.age, self.inherited) = (age.min(LAG_MAX), inherited);
+    }
+
     /// Whether the policy wants an entry for it.
     pub(super) fn is_wanted(&self, policy: &Policy) -> bool {
         (self.body.is_some() || policy.absent.is_some()) && self.inherited != Inherited::Unknown
@@ -45,6 +54,7 @@ impl<V: Cached> Cache<V> {
             packing: 0,
             version: loaded.version,
             ttl: loaded.ttl,
+            age: Duration::ZERO,
             inherited: Inherited::Nothing,
         };
         if let Some(value) = &loaded.value {
@@ -72,9 +82,18 @@ impl<V: Cached> Cache<V> {
         &self,
         encoded: Encoded,
         policy: &Policy,
-        tags: Vec<TagStamp>,
+        basis: &Basis,
         load_time: Duration,
-    ) -> StoreResult<(Vec<u8>, u64)> {
+    ) -> StoreResult<(Entry, u64)> {
+        let (tags, inherited) = match basis {
+            Basis::Stamps(stamps) => (stamps.clone(), self.without_own(encoded.inherited, policy)),
+            Basis::Ticket(_) => {
+                match self.shared.names_to_store(policy, &encoded.inherited).await {
+                    Some(names) => (Vec::new(), names.into()),
+                    None => return Err(Error::usage("the server cannot index the value's tags")),
+                }
+            }
+        };
         let fresh = match (&encoded.body, encoded.ttl, policy.absent) {
             (_, Some(ttl), _) | (None, None, Some(ttl)) => ttl,
             _ => policy.ttl,
@@ -90,7 +109,7 @@ impl<V: Cached> Cache<V> {
         head.load_ms = u32::try_from(load_time.as_millis()).unwrap_or(u32::MAX);
         let ttl = ttl_millis(life);
         let mut body = Bytes::from(encoded.body.unwrap_or_default());
-        if body.len() > policy.chunk {
+        if body.len() > policy.chunk && !inherited.is_followed() {
             match self.shared.store.scatter(&body, policy.chunk, ttl).await {
                 Ok(list) => (body, head.kind) = (list.into(), Kind::Chunked),
                 // The chunks lie outside the prefix to which a user may be confined. The value is then stored whole.
@@ -98,32 +117,29 @@ impl<V: Cached> Cache<V> {
                 Err(error) => return Err(error),
             }
         }
-        Ok((
-            Entry { head, tags, inherited: encoded.inherited, names: Vec::new(), body }.encode(),
-            ttl,
-        ))
+        Ok((Entry { head, tags, inherited, body }, ttl))
     }
 
-    /// The arguments with which the server shortens a value that was loaded soon after an invalidation.
-    fn holdoff(&self, policy: &Policy) -> Vec<Vec<u8>> {
-        if policy.holdoff.is_zero() {
-            return Vec::new();
+    /// Leaves out the stamps of the policy's own tags, which are older and are checked anyway.
+    fn without_own(&self, inherited: Inherited, policy: &Policy) -> Inherited {
+        let Inherited::Known(parts) = inherited else { return inherited };
+        let mut parts = Arc::unwrap_or_clone(parts);
+        for tag in policy.tags.iter() {
+            parts.remove(&self.shared.tag_key(tag));
         }
-        let option = ["HOLDOFF".to_owned(), millis(policy.holdoff).to_string()];
-        let tags = policy.tags.iter().map(|tag| self.shared.tag_name(tag));
-        option.into_iter().chain(tags).map(String::into_bytes).collect()
+        parts.into()
     }
 
     /// Stores a loaded entry under its lease, and counts the outcome. Tells whether it was stored.
     pub(super) async fn fill(
         &self,
         lease: Held<'_>,
-        entry: &[u8],
+        entry: Entry,
         ttl: u64,
-        policy: &Policy,
+        ticket: &[Vec<u8>],
     ) -> bool {
         let counters = &self.shared.counters;
-        match self.shared.store.fill(lease, entry, ttl, &self.holdoff(policy)).await {
+        match self.shared.store.fill(lease, entry, ttl, ticket).await {
             Ok(Changed::Yes) => return true,
             Ok(Changed::No | Changed::Foreign) => {
                 counters.superseded.add(1);
