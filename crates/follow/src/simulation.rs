@@ -105,12 +105,13 @@ impl World {
 
     fn disturb(&mut self) {
         let (now, length) = (self.now, self.rng.below(4 * BOUND));
-        let chosen = self.rng.below_usize(self.processes.len().max(1));
+        let count = self.processes.len();
+        let chosen = self.rng.below_usize(count.max(1));
         match (self.rng.below(700), self.processes.get_mut(chosen)) {
             (0 | 1, Some(process)) => process.frozen_until = now + length,
             (2 | 3, Some(process)) => process.stalled_until = now + length,
             (4, Some(_)) => drop(self.processes.remove(chosen)),
-            (5, _) if self.processes.len() < 2 => self.start_follower(),
+            (5, _) if count < 2 => self.start_follower(),
             (5..40, None) => self.start_follower(),
             (40..46, _) => self.cache.fail_over(&mut self.rng, now),
             (46, _) => self.database.fail_over(&mut self.rng),
