@@ -44,6 +44,7 @@ tls-ca-cert-dir: {}
 tls-protocols: {}
 tls-ciphers: {}
 tls-ciphersuites: {}
+cache-follow-bound: {"pattern":"-?[0-9]+","range":["100","3600000"]}
 cache-tags: {"pattern":"yes|no"}
 maxmemory: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?|[1-9][0-9]?%|100%"}
 maxmemory-policy: {"pattern":"volatile-lru|volatile-lfu|volatile-random|volatile-ttl|allkeys-lru|allkeys-lfu|allkeys-random|noeviction|allkeys-adaptive|volatile-adaptive|allkeys-s3fifo|volatile-s3fifo"}
