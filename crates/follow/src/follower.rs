@@ -82,7 +82,9 @@ pub struct Follower {
 impl Follower {
     /// A follower without a catalog, which must get one before any message.
     pub fn new(Start { id, history, position, has_company }: Start) -> Follower {
-        let (oldest, from, to) = (position, position, position);
+        let oldest = position;
+        let from = position;
+        let to = position;
         Follower {
             id,
             translator: Translator::default(),

@@ -68,8 +68,9 @@ impl<'m> Message<'m> {
                 Message::Begin(input.u32_be()?)
             }
             b'C' => {
-                let (_flags_and_start, end, _time) =
-                    (input.take(9)?, input.u64_be()?, input.take(8)?);
+                let _flags_and_start = input.take(9)?;
+                let end = input.u64_be()?;
+                let _time = input.take(8)?;
                 Message::Commit(end)
             }
             b'R' => Message::Relation(relation(input)?),
@@ -102,10 +103,14 @@ fn counted<'m>(input: &mut Reader<'m>) -> Result<&'m [u8], Malformed> {
 }
 
 fn relation(input: &mut Reader<'_>) -> Result<Relation, Malformed> {
-    let (id, _schema, _name, _identity) =
-        (input.u32_be()?, string(input)?, string(input)?, input.byte()?);
+    let id = input.u32_be()?;
+    let _schema = string(input)?;
+    let _name = string(input)?;
+    let _identity = input.byte()?;
     let columns = (0..input.u16_be()?).map(|_| {
-        let (flags, name, _type_and_modifier) = (input.byte()?, string(input)?, input.take(8)?);
+        let flags = input.byte()?;
+        let name = string(input)?;
+        let _type_and_modifier = input.take(8)?;
         Ok((name.to_vec(), flags & 1 != 0))
     });
     Ok(Relation { id, columns: columns.collect::<Result<_, _>>()? })

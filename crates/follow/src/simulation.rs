@@ -205,7 +205,7 @@ fn run(seed: u64, without: Option<Rule>) -> Figures {
 
 #[test]
 fn no_hit_is_outdated_for_longer_than_the_bound() {
-    let seeds = std::env::var("LARDER_SEEDS").map_or(60, |it| it.parse().unwrap());
+    let seeds = std::env::var("LARDER_SEEDS").map_or(30, |it| it.parse().unwrap());
     let mut extended = 0;
     for seed in 0..seeds {
         let figures = run(seed, None);

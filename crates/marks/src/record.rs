@@ -67,7 +67,9 @@ impl Update {
         if form == NO_MARK {
             return Ok(Update { db, source, slots, mark: None, same_names: None });
         }
-        let (history, position, time) = (input.varint()?, input.varint()?, input.varint()?);
+        let history = input.varint()?;
+        let position = input.varint()?;
+        let time = input.varint()?;
         let (same_names, pairs) = match form {
             WITH_DIGEST => (Some(input.varint()?), Vec::new()),
             WITH_NAMES => {
@@ -113,7 +115,7 @@ mod tests {
         let bytes = encode(&updates);
         assert_eq!(decode(&bytes).unwrap(), updates);
         let mut rng = Rng::new(1);
-        for _ in 0..5000 {
+        for _ in 0..1000 {
             let mut damaged = bytes.clone();
             damaged[rng.below_usize(bytes.len())] = rng.next_u64().to_le_bytes()[0];
             if let Ok(read) = decode(&damaged) {

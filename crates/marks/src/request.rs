@@ -83,7 +83,11 @@ impl<'w> Words<'w> {
             Some(digest) => (digest, None),
             None => (0, Some(self.list("KNOWN")?)),
         };
-        let (history, oldest, from, to, time) = (history?, oldest?, from?, to?, time?);
+        let history = history?;
+        let oldest = oldest?;
+        let from = from?;
+        let to = to?;
+        let time = time?;
         let numbers = Advance { history, oldest, from, to, time, digest, known: None };
         let tags = self.list("TAGS")?;
         self.0.is_empty().then_some(Move { numbers, names, tags })

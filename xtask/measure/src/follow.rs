@@ -83,8 +83,9 @@ impl Bench {
 
     /// The time from sending a commit to the notice of the deletion, which includes the commit itself.
     fn delay(&self) -> Result<()> {
-        let (_follower, mut cache, mut events) =
-            (self.follow()?, self.cache.try_connect()?, self.cache.try_connect()?);
+        let _follower = self.follow()?;
+        let mut cache = self.cache.try_connect()?;
+        let mut events = self.cache.try_connect()?;
         cache.try_ask("CONFIG SET notify-keyspace-events Eg")?;
         events.try_ask("SUBSCRIBE __keyevent@0__:del")?;
         let count = 20 * COMMITS_PER_SECOND;
@@ -95,7 +96,9 @@ impl Bench {
                 })
                 .collect::<Result<Vec<_>, _>>()
         });
-        let (mut sql, began, mut sent) = (self.database.connect()?, Instant::now(), Vec::new());
+        let mut sql = self.database.connect()?;
+        let began = Instant::now();
+        let mut sent = Vec::new();
         for number in 0..count {
             let id = number as usize % KEYS;
             store(&mut cache, &number.to_string(), &format!("pg/shop/public.item/id={id}"))?;

@@ -37,7 +37,9 @@ impl Embedded {
     /// # Errors
     /// The system refuses the thread.
     pub fn start(self, nodes: Vec<Address>, login: LoginSource) -> Result<Running, String> {
-        let (Embedded(subject), mut log, begun) = (self, Log::new(true), Instant::now());
+        let Embedded(subject) = self;
+        let mut log = Log::new(true);
+        let begun = Instant::now();
         let (signals, mut cache) =
             (Arc::clone(&log.signals), Cache::new(nodes, login, 0, &subject.source));
         let follow = move || super::follow(&subject, &mut cache, &mut log);

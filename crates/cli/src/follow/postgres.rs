@@ -261,7 +261,9 @@ fn open(url: &DatabaseUrl) -> Result<Stream, Error> {
     if url.ssl_mode() == SslMode::Disable {
         return Ok(stream);
     }
-    let (mut request, mut answer, begun) = (BytesMut::new(), [0], Instant::now());
+    let mut request = BytesMut::new();
+    let mut answer = [0];
+    let begun = Instant::now();
     frontend::ssl_request(&mut request);
     stream.write_all(&request, TIMEOUT)?;
     // Only one byte is read, so that nothing unencrypted can pass for a part of the session.

@@ -47,8 +47,9 @@ pub fn make(subject: &Subject, cache: &mut Cache) -> Result<String, Fault> {
                 is_partitioned: partitioned? == "t",
             })
         });
-    let (listed, source, bound_ms) =
-        (listed.collect::<Vec<_>>(), &subject.source, cache.bound.as_millis());
+    let listed = listed.collect::<Vec<_>>();
+    let source = &subject.source;
+    let bound_ms = cache.bound.as_millis();
     let mut lines = vec![match report.delay {
         Some(delay) if delay < cache.bound => {
             format!(

@@ -47,8 +47,9 @@ fn store(server: &Server, key: &str, tag: &str) {
 /// Whether the beat of this time has confirmed an entry, which was stored at least 100 ms before it.
 fn is_confirmed(server: &Server, key: &str, at: i64) -> bool {
     loop {
-        let (before, reply, after) =
-            (now(server), server.ask(format!("CACHE.PEEK {key} WITHTAGS")), now(server));
+        let before = now(server);
+        let reply = server.ask(format!("CACHE.PEEK {key} WITHTAGS"));
+        let after = now(server);
         if after - before < 100 {
             return after - reply[1][4].integer() >= at;
         }

@@ -67,7 +67,9 @@ pub fn tag(key: usize) -> String {
 impl Database {
     pub fn new() -> Database {
         let table = Table { rows: [None; ROWS], is_published: true, version: 0 };
-        let (log, writes, past) = (Vec::new(), Vec::new(), vec![[table.rows; 2]]);
+        let log = Vec::new();
+        let writes = Vec::new();
+        let past = vec![[table.rows; 2]];
         Database { history: 1, log, tables: [table; 2], writes, next_xid: FIRST_XID, past }
     }
 

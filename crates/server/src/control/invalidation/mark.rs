@@ -81,7 +81,9 @@ fn run(
     served: SlotSet,
     step: Option<Step>,
 ) -> Result<Option<(SlotSet, MarkResult)>, CommandError> {
-    let (server, db, now) = (call.runner.server, call.session.db, call.runner.now);
+    let server = call.runner.server;
+    let db = call.session.db;
+    let now = call.runner.now;
     let Request { source, task } = admit(server, call.client(), words, now)?;
     let (sources, bound_ms) = (sources(&server.node), sources(&server.node).bound_ms());
     let result = match task {

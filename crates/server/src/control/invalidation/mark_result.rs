@@ -91,7 +91,9 @@ impl MarkResult {
 
     fn decode(bytes: &[u8]) -> Result<MarkResult, Malformed> {
         let loss = |it: &mut Reader<'_>| {
-            let (name, by_value, whole) = (it.bytes()?.to_vec(), it.varint()?, it.varint()?);
+            let name = it.bytes()?.to_vec();
+            let by_value = it.varint()?;
+            let whole = it.varint()?;
             Ok((name, Loss { by_value, whole, sample: it.bytes()?.to_vec() }))
         };
         let node = |it: &mut Reader<'_>| Ok((it.bytes()?.to_vec(), (it.varint()?, it.list(loss)?)));
@@ -99,8 +101,9 @@ impl MarkResult {
         let result = match input.byte()? {
             0 => MarkResult::Forgotten,
             1 => {
-                let (lowest, lacks_names, has_reset) =
-                    (input.varint()?, input.flag()?, input.flag()?);
+                let lowest = input.varint()?;
+                let lacks_names = input.flag()?;
+                let has_reset = input.flag()?;
                 MarkResult::Moved(Outcome { lowest, lacks_names, has_reset }, input.varint()?)
             }
             2 => {

@@ -124,8 +124,9 @@ impl Shop {
     }
 
     fn write(&mut self, app: &mut App<'_>) -> Result<()> {
-        let (id, other, tokens) =
-            (app.rng.below(ROWS), app.rng.below(ROWS), r#""Other Schema"."to.ken""#);
+        let id = app.rng.below(ROWS);
+        let other = app.rng.below(ROWS);
+        let tokens = r#""Other Schema"."to.ken""#;
         let (token, next) = (uuid(id), "nextval('stamps')");
         let statement = match app.rng.below(40) {
             0..6 => format!(
