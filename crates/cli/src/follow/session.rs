@@ -177,7 +177,8 @@ impl Session<'_> {
     fn read_stream(&mut self) -> Result<bool, Fault> {
         let begun = Instant::now();
         for count in 1_u64.. {
-            if self.follower.is_full() || (count % 64 == 0 && begun.elapsed() > READ_TIME) {
+            if self.follower.is_full() || (count.is_multiple_of(64) && begun.elapsed() > READ_TIME)
+            {
                 break;
             }
             match self.stream.poll().map_err(|it| self.subject.explain(it))? {

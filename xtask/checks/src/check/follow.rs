@@ -16,7 +16,7 @@ use larder_testing::signal;
 use self::shop::{BOUND_MS, Counts, SCHEMA, Shop};
 use crate::stage::events::EVENTS;
 use crate::stage::features::{
-    ALL_COLD, AOF_ALWAYS, Features, INIT_FILES, NO_LOSS, ONE_SHARD, REGIONS, THREE_SHARDS,
+    ALL_COLD, AOF_ALWAYS, Features, INIT_FILES, LONE, NO_LOSS, ONE_SHARD, REGIONS, THREE_SHARDS,
     UNSHARDED, VOTES,
 };
 use crate::stage::recipe::{Recipe, Route};
@@ -26,7 +26,7 @@ use crate::stage::world::World;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// `setup`, or shapes of the cluster: deployed, no-loss, unsharded, votes, regions [default: all]
+    /// `setup`, or shapes of the cluster: deployed, no-loss, unsharded, lone, votes, regions [default: all]
     parts: Vec<String>,
     /// The seed of the writes, the reads and the events.
     #[arg(long, default_value_t = 1)]
@@ -70,6 +70,7 @@ const SHAPES: &[Shape] = &[
         route: Route::Direct,
         events: &["cluster-add", "kill-cut-off-primary"],
     },
+    Shape { name: "lone", features: &[LONE], route: Route::Direct, events: &["kill-replica"] },
     // Only here do slots move key by key.
     Shape {
         name: "votes",
@@ -213,7 +214,8 @@ fn play(programs: &Path, shape: &Shape, args: &Args) -> Result<()> {
             source.start_follower(world, ABROAD)?;
         }
         source.start_follower(world, HOME)?;
-        for (name, resets, fault) in FAULTS.iter().filter(|_| shape.name == "deployed") {
+        let has_faults = ["deployed", "lone"].contains(&shape.name);
+        for (name, resets, fault) in FAULTS.iter().filter(|_| has_faults) {
             round.phase(world, name, |world| {
                 around(world, &counts, !resets, |world| fault(&mut source, world))
             })?;

@@ -15,6 +15,9 @@ use crate::server::Server;
 /// A delay for slots without a mark.
 const UNMARKED: u64 = u64::MAX;
 
+/// A node's resets, and its deleted entries for each name.
+type Counters = (u64, Vec<(Vec<u8>, Loss)>);
+
 /// The result of each task.
 pub enum MarkResult {
     /// The marks are dropped.
@@ -31,7 +34,7 @@ pub struct Report {
     /// The age of the oldest mark.
     delay_ms: u64,
     /// The counters of each node by its run ID, because one node may answer for its slots in several parts.
-    nodes: BTreeMap<Vec<u8>, (u64, Vec<(Vec<u8>, Loss)>)>,
+    nodes: BTreeMap<Vec<u8>, Counters>,
 }
 
 impl MarkResult {
