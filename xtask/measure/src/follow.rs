@@ -131,9 +131,9 @@ impl Bench {
             self.catch_up()?;
             larder_testing::signal(follower.id(), "-STOP")?;
             let insert = format!(
-                "INSERT INTO bulk SELECT first + n, 0 FROM generate_series(1, {per_commit}) n"
+                "INSERT INTO bulk SELECT base + n, 0 FROM generate_series(1, {per_commit}) n"
             );
-            self.database.run(&format!("DO $$ BEGIN FOR first IN 0..{rows} - 1 BY {per_commit} LOOP {insert}; COMMIT; END LOOP; END $$"))?;
+            self.database.run(&format!("DO $$ BEGIN FOR base IN 0..{rows} - 1 BY {per_commit} LOOP {insert}; COMMIT; END LOOP; END $$"))?;
             let end = self.database.run("SELECT pg_current_wal_insert_lsn()")?.concat();
             let began = Instant::now();
             larder_testing::signal(follower.id(), "-CONT")?;
