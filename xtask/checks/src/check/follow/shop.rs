@@ -207,7 +207,8 @@ impl Shop {
         }
         let commands = (0..self.queries.len()).map(|number| format!("CACHE.PEEK p:{number}"));
         let replies = app.connect_to(node, Port::Usual).and_then(|mut wire| {
-            wire.try_ask("READONLY")?;
+            // A server outside a cluster refuses this, and needs none.
+            wire.try_ask_any("READONLY")?;
             Ok(wire.try_pipeline_any(commands)?)
         });
         let hit = |(number, reply): (usize, &Reply)| match reply.as_array()? {
