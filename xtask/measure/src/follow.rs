@@ -83,8 +83,9 @@ impl Bench {
 
     /// The time from sending a commit to the notice of the deletion, which includes the commit itself.
     fn delay(&self) -> Result<()> {
-        let (_follower, mut cache, mut events) =
-            (self.follow()?, self.cache.try_connect()?, self.cache.try_connect()?);
+        let _follower = self.follow()?;
+        let mut cache = self.cache.try_connect()?;
+        let mut events = self.cache.try_connect()?;
         cache.try_ask("CONFIG SET notify-keyspace-events Eg")?;
         events.try_ask("SUBSCRIBE __keyevent@0__:del")?;
         let count = 20 * COMMITS_PER_SECOND;
@@ -95,7 +96,9 @@ impl Bench {
                 })
                 .collect::<Result<Vec<_>, _>>()
         });
-        let (mut sql, began, mut sent) = (self.database.connect()?, Instant::now(), Vec::new());
+        let mut sql = self.database.connect()?;
+        let began = Instant::now();
+        let mut sent = Vec::new();
         for number in 0..count {
             let id = number as usize % KEYS;
             store(&mut cache, &number.to_string(), &format!("pg/shop/public.item/id={id}"))?;
@@ -128,9 +131,9 @@ impl Bench {
             self.catch_up()?;
             larder_testing::signal(follower.id(), "-STOP")?;
             let insert = format!(
-                "INSERT INTO bulk SELECT first + n, 0 FROM generate_series(1, {per_commit}) n"
+                "INSERT INTO bulk SELECT base + n, 0 FROM generate_series(1, {per_commit}) n"
             );
-            self.database.run(&format!("DO $$ BEGIN FOR first IN 0..{rows} - 1 BY {per_commit} LOOP {insert}; COMMIT; END LOOP; END $$"))?;
+            self.database.run(&format!("DO $$ BEGIN FOR base IN 0..{rows} - 1 BY {per_commit} LOOP {insert}; COMMIT; END LOOP; END $$"))?;
             let end = self.database.run("SELECT pg_current_wal_insert_lsn()")?.concat();
             let began = Instant::now();
             larder_testing::signal(follower.id(), "-CONT")?;

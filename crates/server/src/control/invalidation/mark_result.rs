@@ -15,6 +15,9 @@ use crate::server::Server;
 /// A delay for slots without a mark.
 const UNMARKED: u64 = u64::MAX;
 
+/// A node's resets, and its deleted entries for each name.
+type Counters = (u64, Vec<(Vec<u8>, Loss)>);
+
 /// The result of each task.
 pub enum MarkResult {
     /// The marks are dropped.
@@ -31,7 +34,7 @@ pub struct Report {
     /// The age of the oldest mark.
     delay_ms: u64,
     /// The counters of each node by its run ID, because one node may answer for its slots in several parts.
-    nodes: BTreeMap<Vec<u8>, (u64, Vec<(Vec<u8>, Loss)>)>,
+    nodes: BTreeMap<Vec<u8>, Counters>,
 }
 
 impl MarkResult {
@@ -91,7 +94,9 @@ impl MarkResult {
 
     fn decode(bytes: &[u8]) -> Result<MarkResult, Malformed> {
         let loss = |it: &mut Reader<'_>| {
-            let (name, by_value, whole) = (it.bytes()?.to_vec(), it.varint()?, it.varint()?);
+            let name = it.bytes()?.to_vec();
+            let by_value = it.varint()?;
+            let whole = it.varint()?;
             Ok((name, Loss { by_value, whole, sample: it.bytes()?.to_vec() }))
         };
         let node = |it: &mut Reader<'_>| Ok((it.bytes()?.to_vec(), (it.varint()?, it.list(loss)?)));
@@ -99,8 +104,9 @@ impl MarkResult {
         let result = match input.byte()? {
             0 => MarkResult::Forgotten,
             1 => {
-                let (lowest, lacks_names, has_reset) =
-                    (input.varint()?, input.flag()?, input.flag()?);
+                let lowest = input.varint()?;
+                let lacks_names = input.flag()?;
+                let has_reset = input.flag()?;
                 MarkResult::Moved(Outcome { lowest, lacks_names, has_reset }, input.varint()?)
             }
             2 => {

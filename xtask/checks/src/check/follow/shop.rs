@@ -124,8 +124,9 @@ impl Shop {
     }
 
     fn write(&mut self, app: &mut App<'_>) -> Result<()> {
-        let (id, other, tokens) =
-            (app.rng.below(ROWS), app.rng.below(ROWS), r#""Other Schema"."to.ken""#);
+        let id = app.rng.below(ROWS);
+        let other = app.rng.below(ROWS);
+        let tokens = r#""Other Schema"."to.ken""#;
         let (token, next) = (uuid(id), "nextval('stamps')");
         let statement = match app.rng.below(40) {
             0..6 => format!(
@@ -206,7 +207,8 @@ impl Shop {
         }
         let commands = (0..self.queries.len()).map(|number| format!("CACHE.PEEK p:{number}"));
         let replies = app.connect_to(node, Port::Usual).and_then(|mut wire| {
-            wire.try_ask("READONLY")?;
+            // A server outside a cluster refuses this, and needs none.
+            wire.try_ask_any("READONLY")?;
             Ok(wire.try_pipeline_any(commands)?)
         });
         let hit = |(number, reply): (usize, &Reply)| match reply.as_array()? {
