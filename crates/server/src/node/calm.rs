@@ -119,13 +119,13 @@ mod tests {
             calm.is_calm()
         };
         assert_eq!([2, 1].map(&mut is_calm_after), [false, true]);
-        let begun = std::time::Instant::now();
         thread::scope(|scope| {
-            scope.spawn(|| calm.sleep(Duration::ZERO, 2 * PATIENCE));
+            let sleeper = scope.spawn(|| calm.sleep(Duration::ZERO, 2 * PATIENCE));
             until("it sleeps", || !calm.sleepers.lock().is_empty());
             calm.stir();
+            until("it wakes", || sleeper.is_finished());
         });
-        assert!(begun.elapsed() < PATIENCE && !calm.is_calm());
+        assert!(!calm.is_calm());
         assert_eq!([5, 2, 1].map(is_calm_after), [false, false, true]);
     }
 }
