@@ -10,6 +10,16 @@ const policy = { ttl: 600 };
 const open = (client = new MemoryClient(), name = "c", options = {}) => new Cache(client, name, { onWarning() {}, ...options });
 const cached = (fn, key, options) => open().cached(fn, (...args) => ({ key: key(...args), ...policy }), options);
 
+test("a call that is not cached is a part of the outer value too", async () => {
+  const client = new MemoryClient();
+  const price = open(client, "price").cached(Number, (number) => ({ key: number, ...policy }));
+  const totals = open(client, "total");
+  equal(await price(7), await totals.getOrLoad("k", () => price("7"), policy));
+  equal(await totals.get("k"), 7);
+  await price.invalidate(7);
+  equal(await totals.get("k"), undefined);
+});
+
 test("keyOf keeps different arguments apart, and equal ones together", async () => {
   const leaves = [null, undefined, "null", 1, "1", 1n, -0, 0, NaN, true, "", '","', new Date(0), new Date(0).toJSON(), /a/, Buffer.from("1"), new URLSearchParams("a=1&a=2"), new URLSearchParams("a=2&a=1")];
   const wrap = (it) => [it, [it], [it, it], { a: it }, { b: it }, new Set([it]), new Map([["a", it]])];

@@ -11,6 +11,7 @@ from unittest import mock
 from larder_cache import AsyncCache, Cache
 from larder_cache.testing import AsyncMemoryClient, MemoryClient
 from sqlalchemy import create_engine, text
+from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session
 
 INVALIDATIONS = ["invalidate", "invalidate_tags", "invalidate_matching"]
@@ -64,6 +65,16 @@ class Sessions(unittest.TestCase):
             return await AsyncCache(client, "c").get("k")
 
         assert [asyncio.run(scene(AsyncMemoryClient(), it)) for it in INVALIDATIONS] == [None] * 3
+
+    def test_the_commit_of_an_async_session_waits_for_them(self) -> None:
+        async def scene(method: str) -> Any:
+            async with AsyncCache(AsyncMemoryClient(), "c") as cache:
+                async with AsyncSession() as session, session.begin():
+                    await getattr(cache, method)("k")
+                    await asyncio.create_task(cache.set("k", "the old row", ttl=600, tags=["k"]))
+                return await cache.get("k")
+
+        assert [asyncio.run(scene(it)) for it in INVALIDATIONS] == [None] * 3
 
     def test_no_extension_of_flask_makes_an_invalidation_fail(self) -> None:
         session = begun_session()

@@ -32,6 +32,7 @@ from django.test import RequestFactory
 from django.utils.cache import get_cache_key
 from django.utils.functional import SimpleLazyObject
 from django.views.decorators.cache import cache_page as plain_cache_page
+from django.views.decorators.http import etag
 from django_redis import get_redis_connection
 from django_redis.cache import RedisCache as DjangoRedis
 from larder_cache import AsyncCache, Cache, CacheError, WriteBehind, add_tags
@@ -139,6 +140,11 @@ class Pages(unittest.TestCase):
             assert [get(if_none_match=hit["ETag"]).status_code for _ in range(2)] == [200, 200]
         assert view({"Cache-Control": "max-age=5"}, [tag])()["Cache-Control"] == "max-age=5"
         assert view(None, [])()["Cache-Control"] == "max-age=600"
+
+    def test_a_304_of_the_view_gives_the_browsers_copy_no_lifetime(self) -> None:
+        view = cache_page(600, key_prefix=next(names))(etag(lambda _: "same")(lambda _: HttpResponse("page")))
+        response = view(RequestFactory().get("/", headers={"If-None-Match": '"same"'}))
+        assert (response.status_code, response["Cache-Control"], response.get("Expires")) == (304, "no-cache", None)
 
     def test_the_guides_page_is_invalidated_again_at_the_commit(self) -> None:
         views = import_module("store.views")
@@ -570,6 +576,35 @@ class Deletions(unittest.TestCase):
             rows.write_through("written", lambda _: "uncommitted", ttl=600)
             assert elsewhere(lambda: [cache.get(key), rows.get(key), rows.get("written")]) == ["old", "old", None]
         assert cache.get_or_set(key, "new") == cache.get(key) == "new"
+
+    def test_a_transaction_does_not_read_what_others_build_from_the_old_value(self) -> None:
+        key = next(names)
+
+        def outer(value: str) -> str:
+            return cache.get_or_set(key + "outer", lambda: cache.get_or_set(key, value), tags=["t"])
+
+        with transaction.atomic():
+            cache.delete(key)
+            assert [elsewhere(lambda: outer("old")), outer("new"), elsewhere(lambda: outer("other"))] == ["old", "new", "old"]
+
+    def test_a_transaction_keeps_the_token_or_counter_that_it_makes_after_its_deletion(self) -> None:
+        def from_rows() -> int:
+            return connection.cursor().execute("SELECT 1").fetchone()[0]
+
+        for (one, _), delete, fails in itertools.product(backends(), DELETIONS, [False, True]):
+            with suppress(KeyError), transaction.atomic():
+                delete(one, "token")
+                assert [one.get_or_set("token", lambda it=it: it) for it in "ab"] == ["a", "a"]
+                assert elsewhere(lambda one=one: one.get("token")) is None
+                if fails:
+                    raise KeyError
+            assert one.get("token") == (None if fails else "a")
+            with transaction.atomic():
+                one.delete_many(["count", "row", "again"])
+                one.get_or_set("again", 1)
+                delete(one, "again")
+                assert (one.get_or_set("count", 0), one.incr("count"), one.get_or_set("row", from_rows)) == (0, 1, 1)
+            assert one.get_many(["count", "row", "again"]) == {"count": 1}
 
     def test_a_page_goes_with_the_key_of_a_value_that_it_has_read(self) -> None:
         for alias in ["default", "plain", "memory"]:

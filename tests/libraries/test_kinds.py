@@ -54,6 +54,12 @@ class Kinds(unittest.TestCase):
         cache.set(1, "set", tags=["shop:a"])
         assert read(1, "a") == "set"
 
+    def test_the_caches_function_gets_the_number_that_is_a_functions_whole_key(self) -> None:
+        cache = Cache(server().client, self.name, ttl=600, tags=lambda key: [f"next:{key + 1}"])
+        assert cache.cached("{number}")(lambda number: number)(7) == cache.get(7) == 7
+        cache.invalidate_tags("next:8")
+        assert cache.get(7) is None
+
     def test_a_write_through_takes_added_tags(self) -> None:
         cache = Cache(server().client, self.name, ttl=600)
         assert cache.write_through("k", lambda _: add_tags("t") or 1) == cache.get("k")

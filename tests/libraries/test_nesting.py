@@ -18,6 +18,7 @@ from stage import (
     DEFAULT_HOLDOFF,
     LANGUAGES,
     WITH_DOUBLES,
+    Server,
     User,
     each,
     names,
@@ -145,6 +146,14 @@ class Rules(unittest.TestCase):
                 assert outer.get_or_load("k", lambda _, read=read, key=key: [read(key)]) == outer.get("k")
                 change(key)
                 assert outer.get("k") is None
+
+    def test_a_call_that_is_not_cached_is_a_part_too(self) -> None:
+        rows = {7: 10}
+        price = self.parts.cached("{number}")(lambda number: rows[int(number)])
+        with self.assertLogs("larder_cache"):
+            assert price(7) == self.outer.get_or_load("k", lambda _: price("7")) == self.outer.get("k")
+        price.invalidate(7)
+        assert self.outer.get("k") is None
 
     def test_a_value_with_too_many_parts_goes_with_any_of_their_family(self) -> None:
         self.outer.get_or_load("k", lambda _: len(self.parts.get_many_or_load(range(1100), lambda keys: dict.fromkeys(keys, 1))))

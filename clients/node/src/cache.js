@@ -379,7 +379,9 @@ class Cache {
       const reason = cache.#names.otherCache(cache.#prefix + key) ? IN_OTHER_CACHE : keys.ambiguity(this, args, cache.#name(key).slice(cache.#prefix.length));
       if (reason) {
         cache.#store.warnOnce(keys.name + reason, `Some calls of ${keys.name} are not cached, because ${reason}`);
-        handTags(cache.#parts, policy.tags ?? []);
+        handTags(cache.#parts, [...(policy.tags ?? []), ...cache.#kinds.tags(key)]);
+        // The server learns of a part only by a read.
+        if (handKeys([cache.#prefix + key])) await cache.#store.peek(cache.#prefix + key, false);
         return (await fn.apply(this, args)) ?? null;
       }
       keys.claim(this, key);

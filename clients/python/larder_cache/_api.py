@@ -154,8 +154,9 @@ class Cache:
 
             @functools.wraps(function)
             def wrapper(*args: P.args, **kwargs: P.kwargs) -> V:
-                name, names = template.fill(args, kwargs)
-                if name is None:
+                name, names, is_ambiguous = template.fill(args, kwargs)
+                if is_ambiguous:
+                    finish(self._engine.announce_part(name))
                     with self._engine.uncached(names):
                         return function(*args, **kwargs)
                 call = Call(lambda _: function(*args, **kwargs), lifetime, names, self._engine.settings.timeout)
@@ -303,8 +304,9 @@ class AsyncCache:
 
             @functools.wraps(function)
             async def wrapper(*args: P.args, **kwargs: P.kwargs) -> V:
-                name, names = template.fill(args, kwargs)
-                if name is None:
+                name, names, is_ambiguous = template.fill(args, kwargs)
+                if is_ambiguous:
+                    await self._engine.announce_part(name)
                     with self._engine.uncached(names):
                         return await function(*args, **kwargs)
                 call = Call(lambda _: function(*args, **kwargs), lifetime, names, self._engine.settings.timeout)

@@ -103,6 +103,8 @@ class Hidden(NamedTuple):
 
     is_open: Callable[[], bool]
     groups: dict[Group, dict[str, Since]]
+    # For the keys that Django's `get_or_set` has filled since: the value, and what stores it.
+    held: dict[str, tuple[Any, Callable[[], object]]]
 
 
 class Item(NamedTuple):
@@ -146,8 +148,11 @@ class Backlog:
 
     def hide(self, group: Group, items: Sequence[str], is_open: Callable[[], bool]) -> None:
         """Until a transaction commits, other callers cache the old rows again, which its own thread must not read."""
-        hidden = self.hidden[threading.get_ident()] = self.hidden_here() or Hidden(is_open, {})
+        hidden = self.hidden[threading.get_ident()] = self.hidden_here() or Hidden(is_open, {}, {})
         hidden.groups.setdefault(group, {}).update(dict.fromkeys(items, self.writes.since(is_in_transaction=True)))
+        for item in items if hidden.held and group.kind != "tags" else ():
+            for name in [item] if group == KEYS else matching(item, hidden.held):
+                hidden.held.pop(name, None)
 
     def hidden_here(self) -> Hidden | None:
         """Forgets what this thread has hidden if its transaction has ended."""
@@ -208,8 +213,12 @@ class Backlog:
         return any(item and not self.writes.spares(name, item.since) for item in items)
 
     def has_any_tag(self, tags: Sequence[str]) -> bool:
-        """An entry may have inherited keys, and tags of any scope. A family counts as soon as an item of any kind is queued."""
-        groups = self.groups.copy()
+        """Whether one of an entry's tags is queued, or was invalidated by this thread's transaction."""
+        hidden = self.hidden_here()
+        return self.concerns(self.groups.copy(), tags) or bool(hidden and self.concerns(hidden.groups, tags))
+
+    def concerns(self, groups: Mapping[Group, Collection[str]], tags: Sequence[str]) -> bool:
+        """An entry may have inherited keys, and tags of any scope. A family counts as soon as there is an item of any kind."""
         has_family = groups and any(family(tag) == tag and not is_followed(tag) for tag in tags)
         if has_family or any(tag in groups.get(KEYS, ()) for tag in tags):
             return True

@@ -1,7 +1,8 @@
 """Runs invalidations at the end of a transaction of Django or SQLAlchemy, through their public hooks."""
 
+import sys
 from collections.abc import Callable, Hashable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from importlib import import_module
 from typing import Any
@@ -11,7 +12,8 @@ from ._runtime import now
 
 # A program may keep one application context for ever, and never commit in it.
 EARLY_MAX = 1000
-Repeat = Callable[[dict[str, Any]], None]
+# One that runs in a task returns the event of its end.
+Repeat = Callable[[dict[str, Any]], Any]
 
 
 class Hook:
@@ -38,10 +40,13 @@ class Repetitions:
     def add(self, kind: Hashable, repeat: Repeat, items: dict[str, Any]) -> None:
         self.kinds.setdefault(kind, (repeat, {}))[1].update(items)
 
-    def run(self) -> None:
+    def run(self) -> list[Any]:
+        """Returns the events of those that are still running."""
+        events = []
         while self.kinds:
             repeat, items = self.kinds.popitem()[1]
-            repeat(items)
+            events.append(repeat(items))
+        return [it for it in events if it]
 
 
 class Transaction:
@@ -53,6 +58,7 @@ class Transaction:
 
     def __init__(self) -> None:
         self.began, self.is_open = now(), True
+        self.statements = 0
         self.repetitions = Repetitions()
         # The rollback of a savepoint drops its hooks.
         self.hooks: list[ref[Hook]] = []
@@ -94,7 +100,8 @@ def on_commit(work: Callable[[], None], using: str | None) -> None:
 
 
 def note_statement(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: dict[str, Any]) -> Any:
-    transaction_of(context["connection"])
+    if transaction := transaction_of(context["connection"]):
+        transaction.statements += 1
     for observer in observers:
         execute = partial(observer, execute)
     return execute(sql, params, many, context)
@@ -112,6 +119,15 @@ def watch_django(opened: list[Any]) -> None:
         watch_connection(connection)
 
 
+def wait_in(session: Any, events: list[Any]) -> None:
+    """A writer must not read the old value after its commit. Only the session of an `AsyncSession` can wait for a task."""
+    extension = sys.modules.get("sqlalchemy.ext.asyncio")
+    if extension and extension.async_session(session):
+        with suppress(import_module("sqlalchemy.exc").MissingGreenlet):
+            for ended in events:
+                import_module("sqlalchemy.util").await_only(ended.wait())
+
+
 def after_sqlalchemy(session: Any) -> Repetitions:
     """A session begins its transaction only with its first statement. Those from before that run if the session commits later."""
     if "larder_repetitions" not in session.info:
@@ -125,7 +141,7 @@ def after_sqlalchemy(session: Any) -> Repetitions:
 
         def after_end(_: Any, transaction: Any) -> None:
             if not transaction.parent:
-                pending.run()
+                wait_in(session, pending.run())
 
         listen = import_module("sqlalchemy.event").listen
         listen(session, "after_commit", after_commit)

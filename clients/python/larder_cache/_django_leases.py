@@ -21,11 +21,13 @@ from ._connections import is_in_memory
 from ._django_reads import Reads, is_session
 from ._django_values import PlainValues, Rendered, is_value, own_patterns
 from ._engine import Engine
+from ._frameworks import django_statements
 from ._globs import escaped
 from ._lifetime import Lifetime
 from ._loading import Call
 from ._locks import SESSIONS, Markers
 from ._options import TIMES, CacheError, TagsUnsupported, settings_for
+from ._parts import Parts, bequeath_keys
 from ._renders import Renders
 from ._requests import KNOWN_OUTAGE
 from ._runtime import Threads, finish, log, now
@@ -151,6 +153,8 @@ class Leases(BaseCache):
         if (tags or call.follow) and (not self.takes_leases or self.renders.store.hides(name)):
             with self._engines.values.uncached(tags):
                 return load(name)
+        if not (tags or call.follow) and store.hides(name):
+            return self._holding(name, call, partial(self.set, key, timeout=timeout, version=version))
         value = finish(self._engines.values.get(name, call))
         if has_loaded and not store.is_failing(name) and not store.is_outdated(name) and not store.hides(name):
             # The key now holds a value, even if it was once taken with `add`.
@@ -161,6 +165,38 @@ class Leases(BaseCache):
             [data] = finish(store.send([("GET", name)]))
             return store.decode(data) if isinstance(data, bytes) and is_value(data) else value
         return value
+
+    def _holding(self, name: str, call: Call, write: Callable[[Any], object]) -> Any:
+        """Fills a key that this transaction has deleted.
+
+        A value from its rows is not stored, because those may change again. Any other, such as a token or the start of a counter, is
+        stored at the commit, or when the transaction next uses the key.
+        """
+        engine, parts, statements = self._engines.values, Parts(()), django_statements()
+        hidden = engine.store.backlog.hidden_here()
+        held = hidden.held if hidden else {}
+        bequeath_keys([name])
+        if name in held:
+            return held[name][0]
+        with parts:
+            value = finish(engine.load_aside(call, {name: name}))[name]
+
+        def at_commit() -> None:
+            try:
+                if held.get(name) is waiting:
+                    held.pop(name)[1]()
+            except engine.store.errors as error:
+                engine.store.warn("A value was not stored", error)
+
+        if statements and statements == django_statements() and not parts.inherited:
+            waiting = held[name] = value, partial(write, value)
+            on_commit(at_commit, next(iter(statements)))
+        return value
+
+    def _store_held(self, name: str) -> None:
+        hidden = self._engines.values.store.backlog.hidden_here()
+        if hidden and name in hidden.held:
+            hidden.held.pop(name)[1]()
 
     async def aget_or_set(
         self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, **options: Any
@@ -329,6 +365,7 @@ class Leases(BaseCache):
 
     def _writing(self, key: Any, version: int | None, write: Callable[[], Any], is_lock: bool) -> Any:
         store, name = self._engines.values.store, self._name(key, version)
+        self._store_held(name)
         was_lock = name in store.backlog.writes.locks
         # Django creates a session with `add`, and its deletion at a logout must last.
         result = store.backlog.writes.record(name, write, is_lock and not is_session(key))
@@ -407,7 +444,10 @@ class Leases(BaseCache):
 
     def _is_outdated(self, key: Any, version: int | None) -> bool:
         store = self._engines.values.store
-        return bool(store.backlog.groups or store.backlog.hidden) and store.bypasses(self._name(key, version))
+        if not (store.backlog.groups or store.backlog.hidden):
+            return False
+        self._store_held(name := self._name(key, version))
+        return store.bypasses(name)
 
     def get(self, key: Any, default: Any = None, version: int | None = None, *args: Any, **options: Any) -> Any:
         if self._is_outdated(key, version):

@@ -17,6 +17,7 @@ from weakref import WeakSet
 
 from ._backlog import KEYS, Author, Group, backlogs
 from ._changes import changes
+from ._commits import Repeat
 from ._core import Core, Key
 from ._following import watch_queries
 from ._frameworks import django_transaction, is_in_transaction, open_transactions, watch_transactions
@@ -95,7 +96,7 @@ class Engine(Core):
 
     async def kept(self, local: Local, name: str, ttl: float) -> Entry | None:
         # A notice may still be on its way, and a loader would store what it builds from the old copy for a whole TTL.
-        if builders():
+        if builders() or self.store.backlog.hidden and self.store.backlog.hidden_here():
             return None
         await local.prepare()
         entry = local.get(name, ttl)
@@ -121,6 +122,13 @@ class Engine(Core):
         found = await self.replicas.read(names) if self.replicas and not self.store.is_out else {}
         return {name: self.served(name, entry, ()) for name, entry in found.items()}
 
+    async def announce_part(self, key: Key) -> None:
+        """Lets an outer value go with a key whose entry the caller does not use. The server learns of a part only by a read."""
+        if builders():
+            bequeath_keys([name := f"{self.prefix}{key}"])
+            self.hand_tags(self.kinds.tags(key, name, True) or ())
+            await self.store.peek(name)
+
     async def peek(self, key: Key, default: Any) -> Any:
         self.check_open()
         name = self.name(key)
@@ -145,7 +153,8 @@ class Engine(Core):
         name = self.name(key)
         if is_part := bool(builders()):
             bequeath_keys([name])
-        if self.store.backlog.hidden and self.store.hides(name):
+        hidden = self.store.backlog.hidden and self.store.backlog.hidden_here()
+        if hidden and self.store.hides(name):
             return (await self.load_aside(call, {name: key}))[name]
         if self.local and (kept := await self.kept(self.local, name, call.lifetime.ttl)):
             self.store.count("hits")
@@ -158,7 +167,7 @@ class Engine(Core):
                 return (await self.miss(call, {name: key}, {name: Entry("down")}))[name]
             with self.lock:
                 flight = self.flights.get(name)
-                if flight is None or is_part and not flight.is_part:
+                if flight is None or hidden or is_part and not flight.is_part:
                     flight = self.flights[name] = Flight(is_part)
                     break
                 flight.event = flight.event or self.runtime.event()
@@ -488,7 +497,7 @@ class Engine(Core):
         for repetitions in open_transactions(has_threads) if items else ():
             since = self.store.backlog.writes.since(is_in_transaction=True)
             if has_threads:
-                repeat = functools.partial(self.repeat_now, group)
+                repeat: Repeat = functools.partial(self.repeat_now, group)
             else:
                 # The other tasks of this thread do not see the transaction's rows, so their writes spare no key.
                 since.thread = None
@@ -500,8 +509,8 @@ class Engine(Core):
     def repeat_now(self, group: Group, items: dict[str, Since]) -> None:
         finish(self.repeat(group, items, None))
 
-    def repeat_soon(self, loop: asyncio.AbstractEventLoop, group: Group, items: dict[str, Since]) -> None:
-        """The events of a session cannot await, and may run on another thread."""
+    def repeat_soon(self, loop: asyncio.AbstractEventLoop, group: Group, items: dict[str, Since]) -> Any:
+        """The events of a session are no coroutines, and may run on another thread. Returns an event for the loop's own thread."""
         ended = self.runtime.event()
         self.invalidations.add(ended)
         try:
@@ -509,6 +518,9 @@ class Engine(Core):
         except RuntimeError:
             self.invalidations.discard(ended)
             log.warning("A transaction has outlived its event loop, so its invalidations are not repeated.")
+        with suppress(RuntimeError):
+            return ended if asyncio.get_running_loop() is loop else None
+        return None
 
     async def repeat(self, group: Group, items: dict[str, Since], ended: Any) -> None:
         """Raises no error, because the transaction has ended."""

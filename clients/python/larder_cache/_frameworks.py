@@ -71,6 +71,12 @@ def django_repetitions() -> list[Repetitions]:
 
 
 @probe
+def django_statements() -> dict[str, int]:
+    """For each database with a transaction of this thread, the number of its statements so far."""
+    return {it.alias: known.statements for it in opened_connections() if (known := transaction_of(it))}
+
+
+@probe
 def sqlalchemy_repetitions() -> list[Repetitions]:
     return [after_sqlalchemy(it) for it in {*open_sessions(), flask_session()} if it is not None]
 

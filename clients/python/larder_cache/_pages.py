@@ -339,7 +339,9 @@ class Visit:
         undo_revalidation(response)
         has_lifetime = response.has_header("Expires") or "max-age" in response.get("Cache-Control", "").lower()
         verdict.process_response(self.request, response)
-        if verdict.ttl > 0 and not has_lifetime and (self.parts.own or self.parts.inherited or self.parts.follow):
+        has_parts = verdict.ttl > 0 and (self.parts.own or self.parts.inherited or self.parts.follow)
+        # The headers of a 304 replace those of the browser's copy, and the view has not shown which parts that has.
+        if not has_lifetime and (has_parts or response.status_code == 304):
             require_revalidation(response)
         is_public = "public" in response.get("Cache-Control", "").lower()
         # Caches downstream know only whole headers, and on a hit the session's middleware adds nothing.

@@ -219,8 +219,9 @@ class Store(Requests):
         return True
 
     def warn_of_bypass(self) -> None:
-        self.backlog.attend(self)
-        self.warn("Reads go to the loader", CacheError("an invalidation has failed, and is being repeated"))
+        if self.backlog.groups:
+            self.backlog.attend(self)
+            self.warn("Reads go to the loader", CacheError("an invalidation has failed, and is being repeated"))
 
     def fall_back(self) -> None:
         """The server is probed again later, because the application may be moved while it runs."""
@@ -256,7 +257,7 @@ class Store(Requests):
         has_details, is_part, plain_options = True, bool(builders()) and now() >= self.old_until, options
         if is_part:
             options = (*options, *DETAILS, "PART")
-        elif shares or self.keeps_copies or self.backlog.groups or builders():
+        elif shares or self.keeps_copies or self.backlog.groups or self.backlog.hidden or builders():
             options = (*options, *DETAILS, "WITHTAGS")
         elif has_details := self.wants_details:
             options = (*options, *DETAILS)

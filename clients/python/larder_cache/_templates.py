@@ -178,18 +178,19 @@ class Template:
                 "text in the key. If the result does not depend on a captured variable, name that in ignore=[...]"
             )
 
-    def fill(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str | None, list[str]]:
-        """Returns the key and the tags. The key is None if another call could have it too."""
+    def fill(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[str | int | UUID, list[str], bool]:
+        """Returns the key, the tags, and whether another call could have that key too."""
         bound = self.signature.bind(*args, **kwargs)
         bound.apply_defaults()
         key = FORMATTER.vformat(self.key, (), bound.arguments)
         tags = [TAG_FORMATTER.vformat(it, (), bound.arguments) for it in self.tags]
-        if not (reason := self.ambiguity(key, bound.arguments)):
-            return key, tags
-        if reason not in self.warned:
+        reason = self.ambiguity(key, bound.arguments)
+        if reason and reason not in self.warned:
             self.warned.add(reason)
             log.warning(UNCACHED, self.key, reason)
-        return None, tags
+        # The cache's function for tags gets such a key as `get_or_load` would pass it.
+        argument = FORMATTER.get_field(self.fields[0], (), bound.arguments)[0] if self.texts == ["", ""] else None
+        return argument if isinstance(argument, int | UUID) and f"{argument}" == key else key, tags, bool(reason)
 
     def ambiguity(self, key: str, arguments: dict[str, Any]) -> str | None:
         if self.owner and arguments["self"].__class__.__qualname__ != self.owner:
