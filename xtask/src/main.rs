@@ -32,7 +32,7 @@ cargo xtask fuzz [--seconds T] [TARGET ...]           runs each fuzz target brie
 cargo xtask setup                                     fetches the peers, clients and tools that the tests use
 cargo xtask tidy                                      heads, lengths, unsafe, crate edges, circles
 cargo xtask lint-scripts                              ruff, mypy and eslint
-cargo xtask site                                      the manual as a site with search, in target/site; checks its links
+cargo xtask site                                      the manual as a site with search, in target/site; draws its charts and checks its links
 cargo xtask package [--target ARCH | --program PATH]  Debian packages, an archive and the files of the container images, in target/package
 cargo xtask images [--target ARCH | --program PATH]   only the files of the images; the Dockerfile runs this
 cargo xtask release [OPTIONS]                         every file of a release, in target/publish; `release --help` lists the options

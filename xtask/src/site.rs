@@ -1,6 +1,8 @@
 //! `cargo xtask site`: builds the manual as a site with search, and checks that it has every page and no broken link. It reads
 //! the built pages, because readers follow those, and it must never need the program.
 
+mod charts;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,6 +23,7 @@ pub type Files = BTreeMap<String, Vec<u8>>;
 
 /// Builds the site, and reports all its faults at once.
 pub fn run() -> Result<()> {
+    charts::redraw()?;
     Need::MdBook.provide()?;
     let mut mdbook = Command::new("mdbook");
     mdbook.arg("build").arg(root()).env("PATH", path()).env("MDBOOK_LOG", "warn");
