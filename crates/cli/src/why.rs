@@ -47,6 +47,7 @@ pub fn run(arguments: &Arguments) -> Result<(), String> {
 
 fn ask(arguments: &Arguments) -> Result<Finding, String> {
     let mut pool = Pool::new(arguments.login.access()?, why::NODE_TIME);
+    pool.observe();
     let nodes = why::nodes(&mut pool, &arguments.address);
     let names = &readings(arguments.name.as_encoded_bytes());
     let databases: &Vec<u8> = &arguments.db.map_or_else(|| (0..=u8::MAX).collect(), |db| vec![db]);

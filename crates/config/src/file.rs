@@ -219,7 +219,7 @@ impl RawConfig {
         }
         match &source {
             Source::File(path) => {
-                self.read_file(path, 0)?;
+                self.read_file(path)?;
                 self.path = Some(path.clone());
             }
             Source::Text { name, text } => self.read_text(name, text, 0)?,
@@ -234,10 +234,10 @@ impl RawConfig {
         LoadError::join(faults)
     }
 
-    fn read_file(&mut self, path: &Path, depth: usize) -> Result<(), LoadError> {
+    fn read_file(&mut self, path: &Path) -> Result<(), LoadError> {
         let source = path.display().to_string();
         match std::fs::read(path) {
-            Ok(text) => self.read_text(&source, &text, depth),
+            Ok(text) => self.read_text(&source, &text, 0),
             Err(error) => {
                 Err(LoadError::whole(&source, format!("Can't open config file: {error}")))
             }
@@ -287,7 +287,17 @@ impl RawConfig {
                     self.unmatched.push(pattern.clone());
                 }
                 for path in paths {
-                    self.read_file(&path, depth + 1)?;
+                    match std::fs::read(&path) {
+                        Ok(text) => {
+                            self.read_text(&path.display().to_string(), &text, depth + 1)?
+                        }
+                        Err(error) => {
+                            self.unreadable.push(line.fault(format!(
+                                "Can't open config file {}: {error}",
+                                path.display()
+                            )))
+                        }
+                    }
                 }
             }
             _ => self.lines.push(line),
@@ -368,6 +378,19 @@ impl RawConfig {
     /// # Errors
     /// For all lines that name no option or have a bad value.
     pub fn parse(&self) -> Result<Config, LoadError> {
+        self.parse_with(|_| Ok(()), |_| Ok(())).map(|(config, ())| config)
+    }
+
+    /// Also checks the lines that need the command table, so that one error names them all. `rename` gets the two names of each
+    /// `rename-command` in lower case, and `users` gets the options that are good.
+    ///
+    /// # Errors
+    /// As [`RawConfig::parse`], and those of both functions.
+    pub fn parse_with<T>(
+        &self,
+        mut rename: impl FnMut([String; 2]) -> Result<(), String>,
+        users: impl FnOnce(&Config) -> Result<T, LoadError>,
+    ) -> Result<(Config, T), LoadError> {
         let mut config = Config::default();
         let mut faults = self.apply_lines(&mut config);
         // Only what holds in the end is asked for: services start with a file and `--daemonize no` after it.
@@ -378,14 +401,22 @@ impl RawConfig {
                 faults.push(line.fault(reason.into_owned()));
             }
         }
-        LoadError::join(faults)?;
+        faults.extend(self.lines.iter().filter_map(|line| match line.words.as_slice() {
+            [directive, from, to] if directive.eq_ignore_ascii_case("rename-command") => {
+                Some(line.fault(rename([from, to].map(|it| it.to_ascii_lowercase())).err()?))
+            }
+            _ => None,
+        }));
         let config = config.settle();
+        let users = users(&config);
+        faults.extend(users.as_ref().err().cloned());
+        LoadError::join(faults)?;
         if let Some((name, reason)) = config.conflict()
             && let Some(line) = self.lines.iter().rfind(|line| line.names(name))
         {
             return Err(line.fault(reason.to_owned()));
         }
-        Ok(config)
+        Ok((config, users?))
     }
 
     /// Enters all lines into a configuration, and returns the errors of those that it cannot take.

@@ -33,7 +33,10 @@ impl LoadError {
 
     /// Joins errors into one, if there are any.
     pub(crate) fn join(errors: Vec<LoadError>) -> Result<(), LoadError> {
-        let mut errors = errors.into_iter();
+        let mut errors = errors.into_iter().flat_map(|mut error| {
+            let others = std::mem::take(&mut error.others);
+            std::iter::once(error).chain(others)
+        });
         errors.next().map_or(Ok(()), |first| Err(LoadError { others: errors.collect(), ..first }))
     }
 

@@ -125,7 +125,10 @@ fn a_log_and_a_stream_are_refused() {
 #[test]
 fn commands_are_renamed_line_by_line() {
     use crate::control::table::registry;
-    let check = |lines: &[_]| crate::server::renames::check(&registry(&[]), lines);
+    let check = |lines: &[(String, String)]| {
+        let mut names = lines.iter().cloned().map(<[String; 2]>::from);
+        names.try_for_each(crate::server::renames::checker(&registry(&[])))
+    };
     let pair = |from: &str, to: &str| (from.to_owned(), to.to_owned());
     let lines = [pair("get", "fetch"), pair("set", "get"), pair("fetch", "f"), pair("del", "")];
     assert_eq!(check(&lines), Ok(()));

@@ -336,7 +336,8 @@ fn absolute(path: &Path) -> Result<PathBuf, String> {
 
 /// Checks the users, and returns whether the default user is closed to clients without a password.
 fn needs_login(raw: &RawConfig, config: &Config, first_node: &Path) -> Result<bool, String> {
-    let mut all = acl_file::check_lines(catalog(), raw, config)?;
+    let mut all =
+        acl_file::check_lines(catalog(), raw, config).map_err(|error| error.to_string())?;
     if let Some(path) = &config.aclfile {
         let path = first_node.join(path).display().to_string();
         all = acl_file::read(catalog(), config, &path, all.default_user())

@@ -64,3 +64,19 @@ fn looking_at_a_full_cache_evicts_nothing_and_is_not_charted() {
     }
     assert!(client.figure("mem_working_observers") > 0);
 }
+
+#[test]
+fn the_tools_leave_the_slow_log_to_the_applications() {
+    let web = Web::start(&["--slowlog-log-slower-than", "0"]);
+    let mut client = web.server.connect();
+    client.ask("SET page:1 text");
+    let address = web.server.address();
+    for words in [&["keys", &address][..], &["why", "page:1", &address]] {
+        assert!(run(words).status.success(), "{words:?}");
+    }
+    let log = client.ask("SLOWLOG GET -1");
+    let logged: Vec<String> =
+        log.array().iter().map(|it| it.array()[3].array()[0].text()).collect();
+    let has = |name: &str| logged.iter().any(|it| it == name);
+    assert!(has("SET") && !has("SCAN") && !has("KEYHISTORY"), "{logged:?}");
+}

@@ -30,6 +30,11 @@ fn what_is_wrong_is_said_with_file_line_and_reason() {
     assert!(refusal(&[&nested]).contains(&format!("file {bad}, at line 3")));
     let missing = folder.path("missing.conf").display().to_string();
     assert!(refusal(&[&missing]).contains("Can't open config file"));
+    let lost = folder.file("lost.conf", &format!("hz x\ninclude {missing}\nfoo 1\n"));
+    let mixed = folder.file("mixed.conf", "hz x\nuser bob on +nosuch\nrename-command nosuch x\n");
+    for text in [refusal(&[&lost]), refusal(&[&mixed])] {
+        assert!((1..=3).all(|line| text.contains(&format!("at line {line}"))), "{text}");
+    }
     assert!(refusal(&["--port", "70000"]).contains("between 0 and 65535"));
     assert!(refusal(&["--no-such-option", "1"]).contains("Bad directive"));
     assert!(refusal(&["--appendonly"]).contains("wrong number of arguments"));

@@ -203,7 +203,8 @@ impl CommandRecorder<'_> {
     fn enter_remarkable(&self, session: &Session, ran: CompletedCommand<'_>, sizes: [u64; 3]) {
         let sizes = sizes.map(|amount| i64::try_from(amount).unwrap_or(i64::MAX));
         for (log, amount) in self.server.logs.iter().zip(sizes) {
-            if log.wants(amount.unsigned_abs()) {
+            // On a busy machine, an observer's commands would push those of the applications out.
+            if log.wants(amount.unsigned_abs()) && !session.is_observer {
                 let short =
                     crate::telemetry::commandlog::logged(ran.entry.command, ran.args, session.db);
                 let (peer, name) = session.real_client();

@@ -9,15 +9,19 @@ use larder_acl::{Catalog, DEFAULT, Digest, User, Users, declare, read_file, writ
 
 use super::users::{defaults, with_default_password};
 use crate::config::split::quote;
-use crate::config::{Config, RawConfig, rewrite, text};
+use crate::config::{Config, LoadError, RawConfig, rewrite, text};
 use crate::server::Server;
 use crate::system::log::{notice, warning};
 
 /// The users that the lines of the configuration declare, beside the default user with the password of `requirepass`.
 ///
 /// # Errors
-/// A text that names the first bad line, or that there is an ACL file as well.
-pub fn check_lines(catalog: &Catalog, raw: &RawConfig, config: &Config) -> Result<Users, String> {
+/// For the bad lines, and for all if there is an ACL file as well.
+pub fn check_lines(
+    catalog: &Catalog,
+    raw: &RawConfig,
+    config: &Config,
+) -> Result<Users, LoadError> {
     let mut users = with_default_password(Users::new(catalog), catalog, config);
     let mut names: Vec<String> = Vec::new();
     raw.each_user(|name, rules| {
@@ -33,8 +37,7 @@ pub fn check_lines(catalog: &Catalog, raw: &RawConfig, config: &Config) -> Resul
         let rules: Vec<&[u8]> = rules.iter().map(|rule| rule.as_bytes()).collect();
         declare(&mut users, catalog, defaults(config), name.as_bytes(), &rules)
             .map_err(|error| format!("Error in user declaration '{name}': {error}"))
-    })
-    .map_err(|error| error.to_string())?;
+    })?;
     Ok(users)
 }
 
@@ -44,7 +47,7 @@ pub fn check_lines(catalog: &Catalog, raw: &RawConfig, config: &Config) -> Resul
 /// A text that says which line cannot be used, or why the file cannot be read.
 pub fn load_at_start(server: &Server, raw: &RawConfig, config: &Config) -> Result<(), String> {
     let catalog = server.users.catalog;
-    let mut users = check_lines(catalog, raw, config)?;
+    let mut users = check_lines(catalog, raw, config).map_err(|error| error.to_string())?;
     if let Some(path) = &config.aclfile {
         users = read(catalog, config, path, users.default_user())
             .map_err(|reason| format!("The ACL file cannot be used. {reason}"))?;

@@ -4,28 +4,19 @@ use std::collections::HashSet;
 
 use larder_engine::registry::Registry;
 
-/// Whether the `rename-command` lines (in lower case) can be followed.
-///
-/// # Errors
-/// For the first line that names no command, or takes a name that another command has.
-pub fn check(known: &Registry, renamed: &[(String, String)]) -> Result<(), String> {
-    let mut names: HashSet<&str> = known.original_names().collect();
-    for (from, to) in renamed {
-        let reason = if !names.remove(from.as_str()) {
+/// Returns a function that takes the `rename-command` lines (in lower case) in their order. It refuses one that names no command, or
+/// takes a name that another command has.
+pub fn checker(known: &Registry) -> impl FnMut([String; 2]) -> Result<(), String> + use<> {
+    let mut names: HashSet<String> = known.original_names().map(str::to_owned).collect();
+    move |[from, to]| {
+        if !names.remove(&from) {
             // A command that Larder lacks is as unreachable as such a line wants it.
-            if larder_acl::is_known_elsewhere(from) {
-                continue;
+            if !larder_acl::is_known_elsewhere(&from) {
+                return Err("No such command in rename-command".to_owned());
             }
-            "No such command in rename-command"
         } else if !to.is_empty() && !names.insert(to) {
-            "Target command name already exists"
-        } else {
-            continue;
-        };
-        return Err(format!(
-            "\n*** FATAL CONFIG FILE ERROR (Larder {}) ***\n>>> 'rename-command {from} {to}'\n{reason}",
-            env!("CARGO_PKG_VERSION")
-        ));
+            return Err("Target command name already exists".to_owned());
+        }
+        Ok(())
     }
-    Ok(())
 }

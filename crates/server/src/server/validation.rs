@@ -17,16 +17,14 @@ use crate::node::{certificates, listening};
 /// Parses the options, the renamed commands and the users.
 ///
 /// # Errors
-/// The first bad line.
+/// All bad lines.
 pub fn parse(
     raw: &RawConfig,
     commands: &Registry,
     catalog: &Catalog,
 ) -> Result<(Config, Users), String> {
-    let config = raw.parse().map_err(|error| error.to_string())?;
-    renames::check(commands, &config.renamed_commands)?;
-    let users = acl_file::check_lines(catalog, raw, &config)?;
-    Ok((config, users))
+    raw.parse_with(renames::checker(commands), |config| acl_file::check_lines(catalog, raw, config))
+        .map_err(|error| error.to_string())
 }
 
 /// Checks that the options fit together, whatever the machine.
