@@ -148,6 +148,7 @@ impl Core {
 
     /// Ends an event: derives what follows from the new state, and releases the actions.
     pub(super) fn settle(&mut self) {
+        self.begin_election();
         self.advance_agent();
         self.review_imports();
         self.review_departed();

@@ -286,8 +286,8 @@ fn a_takeover_needs_no_majority() {
 
 #[test]
 fn the_zone_decides_between_equal_replicas() {
-    for favourite in [3, 6] {
-        let mut world = form(10, 3, 9, false);
+    for (seed, favourite) in (10..20).zip([3, 6].into_iter().cycle()) {
+        let mut world = form(seed, 3, 9, false);
         // Nodes 1 and 2 are in zone b, so the replica in zone a is to take over.
         for node in 0..9 {
             let zone = if node == 0 || node == favourite { "a" } else { "b" };
@@ -298,7 +298,7 @@ fn the_zone_decides_between_equal_replicas() {
         world.run_until(world.now + 2000);
         world.stop(0, true);
         wait(&mut world, 3000, |world| world.check_coverage().is_ok());
-        assert!(world.serves(favourite, 0));
+        assert!(world.serves(favourite, 0), "seed {seed}");
     }
 }
 

@@ -69,6 +69,13 @@ pub(in crate::membership) enum Abstention {
 }
 
 impl Core {
+    /// The replicas' ticks are further apart than the delays of their ranks, so those begin as soon as the primary has failed.
+    pub(in crate::membership) fn begin_election(&mut self) {
+        if self.election.own.is_none() && self.followed_node().is_some_and(Node::is_failed) {
+            self.pursue_election();
+        }
+    }
+
     /// Goes on with an election, or begins one if the primary is to be replaced.
     pub(in crate::membership) fn pursue_election(&mut self) {
         let manual = self.election.manual.may_elect();

@@ -249,8 +249,12 @@ impl Agent {
                 accepted: acceptor.accepted.clone(),
             }),
             Some(proposal) => {
-                self.deciding.voted_at = self.awake;
-                acceptor.accept(proposal).then_some(Message::Accepted { number, ballot })
+                // A proposer that is outbid must not make the keeper with the highest ballot give up its attempt too.
+                let is_accepted = acceptor.accept(proposal);
+                if is_accepted {
+                    self.deciding.voted_at = self.awake;
+                }
+                is_accepted.then_some(Message::Accepted { number, ballot })
             }
         };
         let answer = answer.unwrap_or(Message::Outbid { number, ballot: acceptor.promised });
