@@ -165,8 +165,18 @@ impl Store {
         if entry.inherited.is_followed() {
             return self.fill_followed(lease, entry, ticket).await;
         }
+        let has_names = entry.inherited.names().next().is_some();
         let entry = &entry.encode();
-        self.change(lease.key, &Change::Fill { entry, token: lease.token, ttl, ticket }).await
+        let fill = |ticket| Change::Fill { entry, token: lease.token, ttl, ticket };
+        match self.change(lease.key, &fill(ticket)).await? {
+            // No script can check a ticket, but the lease suffices for a value that depends only on its key.
+            Changed::No
+                if !ticket.is_empty() && !has_names && !self.may_have_commands(lease.key) =>
+            {
+                self.change(lease.key, &fill(&[])).await
+            }
+            changed => Ok(changed),
+        }
     }
 
     /// Lets others try: at once where there is nothing to serve, else after `pause`.
