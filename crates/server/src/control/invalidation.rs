@@ -86,7 +86,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             arity: -3,
             since: "0.9.0",
             summary: "Invalidates the tags of a database's commits on all shards, and records how far its follower has come.",
-            usage: "source <REPORT | FORGET | HISTORY id OLDEST position FROM position TO position AT unix-time-milliseconds <KNOWN count [name ...] | SAME digest> TAGS count [tag ...]>",
+            usage: "source-name <REPORT | FORGET | HISTORY id OLDEST position FROM position TO position AT unix-time-milliseconds <KNOWN count [name [name ...]] | SAME digest> TAGS count [tag [tag ...]]>",
             ..DELETES.with(
                 Rules::at(Route::EverySlot).forwarding(Forwarding::Mark).stands_for(&["unlink"]),
             )

@@ -36,10 +36,10 @@ fn rules_and_requests_mean_the_same_commands() {
         }
         seen += 1 + entry.command.subcommands.len();
     }
-    // REGION.APPLY has a number, but no name that a client could use. Nor have the four commands that stand for the
+    // REGION.APPLY has a number, but no name that a client could use. Nor have the five commands that stand for the
     // renamed GET.
     assert!(registry.find(b"cache.get").is_none() && registry.find(b"lease.take").is_none());
-    assert_eq!(seen + 5, registry.numbers());
+    assert_eq!(seen + 6, registry.numbers());
     // A rule about what is missing here is kept.
     let text = user("+@all -@scripting -cluster|migration").describe(catalog());
     assert!(text.ends_with(b"+@all -@scripting -cluster|migration"));
