@@ -566,6 +566,14 @@ class Deletions(unittest.TestCase):
             with transaction.atomic():
                 assert one.get("k") == ("meanwhile" if fails else None)
 
+    def test_a_failing_hook_from_before_the_first_statement_cancels_no_repetition(self) -> None:
+        key = next(names)
+        with suppress(ZeroDivisionError), transaction.atomic():
+            transaction.on_commit(lambda: 1 / 0)
+            cache.delete(key)
+            elsewhere(lambda: cache.get_or_set(key, "old"))
+        until(lambda: cache.get(key) is None)
+
     def test_a_transaction_does_not_read_what_others_cache_after_its_deletion(self) -> None:
         key, rows = next(names), Cache(server().client, next(names))
         with transaction.atomic():

@@ -1,12 +1,13 @@
 """Runs invalidations at the end of a transaction of Django or SQLAlchemy, through their public hooks."""
 
 import sys
+import threading
 from collections.abc import Callable, Hashable
 from contextlib import ExitStack, suppress
 from functools import partial
 from importlib import import_module
 from typing import Any
-from weakref import WeakKeyDictionary, ref
+from weakref import WeakKeyDictionary, finalize, ref
 
 from ._runtime import now
 
@@ -87,9 +88,18 @@ def transaction_of(connection: Any) -> Transaction | None:
     if not blocks or getattr(blocks[0], "_from_testcase", False):
         return None
     if not (transaction := known_transaction(connection)):
+        is_late = bool(getattr(connection, "run_on_commit", ()))
         connection.on_commit(transaction := Transaction())
+        if is_late:
+            finalize(transaction, run_skipped, transaction.repetitions).atexit = False
         transactions[connection] = ref(transaction)
     return transaction
+
+
+def run_skipped(repetitions: Repetitions) -> None:
+    """A hook from before the first statement may have raised. The garbage collector's thread may hold any lock."""
+    if repetitions:
+        threading.Thread(target=repetitions.run, name="larder-cache").start()
 
 
 def on_commit(work: Callable[[], None], using: str | None) -> None:
