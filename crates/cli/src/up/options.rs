@@ -10,7 +10,7 @@ use larder_server::config::{Config, LoadError, RawConfig, SecretRequirement, mea
 use larder_server::control::table::catalog;
 use larder_server::node::certificates;
 use larder_server::server::held_settings::start::stored_secret;
-use larder_server::server::renames;
+use larder_server::server::validation;
 use larder_server::server::{acl_file, users};
 use larder_server::system::arguments;
 
@@ -69,7 +69,7 @@ impl Options {
         // If that fails, the nodes warn that `ps` shows the passwords.
         let _ = arguments::blot_out(&raw.secret_arguments());
         refuse_conflicts(wanted, &config)?;
-        renames::check(&larder_server::control::table::registry(&[]), &config.renamed_commands)?;
+        validation::parse(&raw, &larder_server::control::table::registry(&[]), catalog())?;
 
         if wanted.no_loss {
             defaults.push(("appendfsync", "always".into()));
