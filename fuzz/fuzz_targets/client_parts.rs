@@ -5,6 +5,8 @@
 // The crate keeps its decoder to itself.
 #[path = "../../crates/client/src/cache/parts.rs"]
 mod parts;
+#[path = "../../crates/client/src/cache/table.rs"]
+mod table;
 
 use libfuzzer_sys::fuzz_target;
 use parts::Inherited;
