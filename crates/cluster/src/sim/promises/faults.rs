@@ -231,7 +231,7 @@ impl World {
         }
     }
 
-    fn configure(&mut self, machine: usize, change: impl FnOnce(&mut Settings)) {
+    pub fn configure(&mut self, machine: usize, change: impl FnOnce(&mut Settings)) {
         let this = &mut self.machines[machine];
         change(&mut this.settings);
         let event = Event::Configure(Box::new(this.settings.clone()));

@@ -12,6 +12,7 @@ mod audit;
 mod bus;
 mod checks;
 mod clients;
+mod diverging;
 mod faults;
 mod journal;
 mod machine;

@@ -1,6 +1,7 @@
 //! The broken variants of the rules, each with a kind of run and a seed that catches it. If a change moves that seed, later ones
 //! are tried. To search further, name the variant in `LARDER_SIM_FLAWS`, and set `LARDER_SIM_FIRST` or `LARDER_SIM_SEEDS`.
 
+use super::diverging::{forget_a_vote, return_unheard};
 use super::no_loss_disks::{crash_a_sole_member, return_with_an_older_aof, shorten_most_files};
 use super::no_loss_races::{
     cut_a_primary_from_the_keepers, depose_a_primary, move_beside_a_lagging_replica,
@@ -24,18 +25,18 @@ use crate::sim::scenarios::variable;
 type Run = fn(u64, bool) -> Result<(), String>;
 
 const OF_FAILOVER: &[(Flaw, Run, u64)] = &[
-    (Flaw::SuccessorIgnoresLease, run_with_keepers, 290),
-    (Flaw::ReplacedNodeIsNotTold, run_with_keepers, 4),
-    (Flaw::RescueForgetsSilentNodes, run_with_keepers, 20),
-    (Flaw::AppointedNodeSkipsComparison, run_with_keepers, 372),
-    (Flaw::LostMajorityIsNotReported, run_with_keepers, 212),
-    (Flaw::LostWritesAreJudgedByFlags, run_with_keepers, 20),
+    (Flaw::SuccessorIgnoresLease, run_with_keepers, 328),
+    (Flaw::ReplacedNodeIsNotTold, run_with_keepers, 5),
+    (Flaw::RescueForgetsSilentNodes, run_with_keepers, 25),
+    (Flaw::AppointedNodeSkipsComparison, run_with_keepers, 450),
+    (Flaw::LostMajorityIsNotReported, run_with_keepers, 306),
+    (Flaw::LostWritesAreJudgedByFlags, run_with_keepers, 25),
     (Flaw::CandidatesOutbidEachOther, crash_among_five_copies, 0),
     (Flaw::AbandonedProposalLingers, abandon_a_proposal, 0),
-    (Flaw::EqualNumbersMeanEqualRosters, run_with_keepers, 2004),
-    (Flaw::FailureOutlastsReturn, run_with_keepers, 4931),
+    (Flaw::EqualNumbersMeanEqualRosters, forget_a_vote, 0),
+    (Flaw::FailureOutlastsReturn, return_unheard, 0),
     (Flaw::LeaseIgnoresGrant, run_with_unequal_timeouts, 0),
-    (Flaw::GrantIsForgotten, run_with_unequal_timeouts, 35),
+    (Flaw::GrantIsForgotten, run_with_unequal_timeouts, 37),
     (Flaw::LoadingNodeConfirmsRestart, restart_empty_beside_loading_replicas, 0),
     (Flaw::LoadingNodeVotesForAnyCopy, fail_beside_a_stale_replica, 0),
     (Flaw::RescuedNodeClaimsLate, rescue_beside_a_firewall, 0),
@@ -44,7 +45,7 @@ const OF_FAILOVER: &[(Flaw, Run, u64)] = &[
     (Flaw::GuardedPrimaryIgnoresLostMajority, cut_a_primary_from_the_keepers, 0),
     (Flaw::PrimaryWithoutTermFeedsReplicas, switch_off_beside_a_restarted_primary, 0),
     (Flaw::VotersForgetFailover, restart_without_the_successor, 0),
-    (Flaw::MisledReplicaStays, lose_a_primary_without_keepers, 105),
+    (Flaw::MisledReplicaStays, lose_a_primary_without_keepers, 112),
     (Flaw::FormerPrimaryStaysEmpty, return_with_fewer_slots, 0),
 ];
 
