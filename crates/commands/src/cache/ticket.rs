@@ -15,6 +15,7 @@ pub(super) const TICKET: Command = Command {
     arity: -2,
     // Without READONLY it goes to the primary, whose log alone has the invalidations.
     flags: Flags::FAST,
+    categories: &["@read"],
     keys: &[KeySpec::one(1, "RO")],
     since: "0.9.0",
     summary: "Marks the start of a load, so that its value is refused if one of its tags is invalidated meanwhile.",
