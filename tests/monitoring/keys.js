@@ -14,7 +14,7 @@ const numbered = (count, name) => Array.from({ length: count }, (_, at) => name(
 
 async function search(text, db = 0) {
   await follow("Key browser");
-  await page.getByLabel("Database").fill(String(db));
+  await page.getByRole("spinbutton", { name: "Database" }).fill(String(db));
   await page.getByLabel("A name, a part of one").fill(text);
   await page.getByLabel("A name, a part of one").press("Enter");
 }
