@@ -3,6 +3,7 @@
 import subprocess
 import unittest
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 from larder_cache import Cache, Table, add_tags
 from larder_cache._plans import Column, Description, tags_of
@@ -50,7 +51,9 @@ class Tags(unittest.TestCase):
     def test_a_followed_value_is_only_loaded_and_has_a_tag_of_the_follower(self) -> None:
         cache = Cache(client := MemoryClient(), "c", ttl=600, follow=True)
         cache.get_or_load("unseen", str)
-        cache.get_or_load("many", lambda _: add_tags(*(ITEMS.row("id", it) for it in range(2000))))
+        # A load inherits the earlier statements of its thread, where other tests have used a database.
+        with ThreadPoolExecutor() as pool:
+            pool.submit(cache.get_or_load, "many", lambda _: add_tags(*(ITEMS.row("id", it) for it in range(2000)))).result()
         assert [client.execute_command("CACHE.PEEK", f"c:{it}", "DETAILS", "PLAIN", "WITHTAGS")[1][3] for it in ["unseen", "many"]] == [[UNKNOWN.encode()], [ITEMS.all().encode()]]
         self.assertRaisesRegex(TypeError, "only be loaded", cache.set, "k", 1)
         self.assertRaisesRegex(TypeError, "only be loaded", Cache(client, "d").set, "k", 1, ttl=1, tags=[ITEMS.all()])

@@ -38,8 +38,9 @@ impl Stored {
         self.verify(world)
     }
 
-    fn primary(&self, world: &World) -> Result<u16> {
-        Ok(world.shards(self.site)?[0].primary)
+    /// On a busy machine, a replica may be out of sync for a moment.
+    fn primary(&self, world: &mut World) -> Result<u16> {
+        Ok(world.eventually("does-not-heal", |world| world.shards(self.site))?[0].primary)
     }
 
     fn change(&mut self, world: &mut World) -> Result<()> {
@@ -61,7 +62,8 @@ impl Stored {
 
     fn verify(&self, world: &mut World) -> Result<()> {
         // Outside a cluster, a replica's forwarding port would answer from its own copy.
-        let mut client = world.stage.admin_at(self.primary(world)?, Port::Forwarding)?;
+        let primary = self.primary(world)?;
+        let mut client = world.stage.admin_at(primary, Port::Forwarding)?;
         for number in 0..self.changes * BATCH {
             let found = client.try_ask(format!("JSON.GET doc:{number}"))?;
             ensure!(found == document(number), "doc:{number} is {found:?}");
