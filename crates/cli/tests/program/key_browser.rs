@@ -46,12 +46,13 @@ fn the_fields_of_a_hash_show_their_ttls() {
 #[test]
 fn a_huge_element_hides_only_itself() {
     let web = Web::start(&[]);
-    let huge = "x".repeat(9 << 20);
+    // The last read of a reply may exceed the page's limit of 8 MiB, so this is far above it.
+    let huge = "x".repeat(24 << 20);
     web.server.ask(["HSET", "hash", "huge", &huge, "small", "1"]);
     web.server.ask(["RPUSH", "list", "a", "b", &huge]);
     web.server.ask("EVAL \"for i = 1, 200 do redis.call('RPUSH', 'list', i) end\" 0");
     let key = |query: &str| read(&web, ":", &format!("/api/key?name={query}"));
-    assert_eq!(key("hash")["rows"], json!([["small", "1"], ["huge", {"omitted_bytes": 9 << 20}]]));
+    assert_eq!(key("hash")["rows"], json!([["small", "1"], ["huge", {"omitted_bytes": 24 << 20}]]));
     assert_eq!(key("hash&field=small")["rows"], json!([["small", "1"]]));
     assert_eq!(key("hash&field=none")["rows"], json!([]));
     let list = key("list");

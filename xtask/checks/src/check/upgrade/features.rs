@@ -26,7 +26,8 @@ impl Stored {
     pub fn create(world: &mut World, site: usize) -> Result<Stored> {
         let mut stored = Stored { site, changes: 0 };
         stored.change(world)?;
-        world.ask(stored.primary(world)?, INDEX)?;
+        let primary = stored.primary(world)?;
+        world.ask(primary, INDEX)?;
         stored.verify(world)?;
         Ok(stored)
     }
