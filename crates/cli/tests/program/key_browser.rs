@@ -49,7 +49,7 @@ fn a_huge_element_hides_only_itself() {
     // The last read of a reply may exceed the page's limit of 8 MiB, so this is far above it.
     let huge = "x".repeat(24 << 20);
     web.server.ask(["HSET", "hash", "huge", &huge, "small", "1"]);
-    web.server.ask(["RPUSH", "list", "a", "b", &huge]);
+    web.server.ask(["RPUSH", "list", "a", &huge, "b"]);
     web.server.ask("EVAL \"for i = 1, 200 do redis.call('RPUSH', 'list', i) end\" 0");
     let key = |query: &str| read(&web, ":", &format!("/api/key?name={query}"));
     assert_eq!(key("hash")["rows"], json!([["small", "1"], ["huge", {"omitted_bytes": 24 << 20}]]));
