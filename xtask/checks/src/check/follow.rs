@@ -14,7 +14,7 @@ use larder_checks::{Subject, is_chosen};
 use larder_testing::signal;
 
 use self::shop::{BOUND_MS, Counts, SCHEMA, Shop};
-use crate::stage::events::EVENTS;
+use crate::stage::events::{EVENTS, regions};
 use crate::stage::features::{
     ALL_COLD, AOF_ALWAYS, Features, INIT_FILES, LONE, NO_LOSS, ONE_SHARD, REGIONS, THREE_SHARDS,
     UNSHARDED, VOTES,
@@ -211,6 +211,7 @@ fn play(programs: &Path, shape: &Shape, args: &Args) -> Result<()> {
     let mut source = Source { database, followers: Vec::new() };
     crate::stage::play(recipe, |world| {
         if world.features.has(REGIONS) {
+            regions::set_up(world)?;
             source.start_follower(world, ABROAD)?;
         }
         source.start_follower(world, HOME)?;
